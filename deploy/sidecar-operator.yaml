@@ -150,10 +150,12 @@ spec:
                     properties:
                       key:
                         default: ca.crt
+                        description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                         type: string
                       name:
+                        description: Name of the Secret.
                         maxLength: 253
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
@@ -246,10 +248,12 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: Key that holds the content.
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -293,31 +297,38 @@ spec:
                           type: string
                         reload:
                           description: 'How to notify the application when the file
-                            changes: by HTTP request or signal. See the policy reference.'
+                            changes: by HTTP request or signal.'
                           nullable: true
                           properties:
                             method:
+                              description: 'HTTP method of the request. Default: POST.'
                               enum:
                               - POST
                               - PUT
                               - GET
                               type: string
                             path:
+                              description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               nullable: true
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
+                              description: Port on 127.0.0.1 to send the reload request
+                                to.
                               maximum: 65535
                               minimum: 1
                               nullable: true
                               type: integer
                             process:
+                              description: Name of the process to signal, such as
+                                `nginx`.
                               maxLength: 255
                               minLength: 1
                               nullable: true
                               type: string
                             signal:
+                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -330,6 +341,8 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Timeout for the request, at least 1s. Defaults
+                                to `30s`.
                               maxLength: 32
                               nullable: true
                               type: string
@@ -344,10 +357,12 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: Key that holds the content.
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -357,7 +372,7 @@ spec:
                           type: object
                         template:
                           description: Template that combines values from keys, ConfigMaps
-                            and Secrets. See the policy reference.
+                            and Secrets.
                           nullable: true
                           properties:
                             quietPeriod:
@@ -365,24 +380,33 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Delays an update until no value has changed
+                                for this long, so that related changes take effect
+                                together.
                               maxLength: 32
                               nullable: true
                               type: string
                             text:
+                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
+                              description: Template variables.
                               items:
                                 properties:
                                   configMap:
+                                    description: Key of a ConfigMap in the policy's
+                                      namespace.
                                     nullable: true
                                     properties:
                                       key:
+                                        description: Key that holds the content.
                                         maxLength: 253
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
+                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                         type: string
@@ -391,31 +415,40 @@ spec:
                                     - name
                                     type: object
                                   default:
+                                    description: Value to use while the source does
+                                      not exist.
                                     maxLength: 65536
                                     nullable: true
                                     type: string
                                   key:
+                                    description: Key in the key-value store that holds
+                                      the value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   name:
+                                    description: Variable name in the template.
                                     maxLength: 63
                                     pattern: ^[A-Za-z_][A-Za-z0-9_]*$
                                     type: string
                                   prefix:
+                                    description: Key prefix in the key-value store.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   secret:
+                                    description: Key of a Secret in the policy's namespace.
                                     nullable: true
                                     properties:
                                       key:
+                                        description: Key that holds the content.
                                         maxLength: 253
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
+                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                         type: string
@@ -635,7 +668,7 @@ spec:
                       properties:
                         allow:
                           description: Authorization rules. Defaults to all authenticated
-                            clients. See the policy reference.
+                            clients.
                           items:
                             allOf:
                             - anyOf:
@@ -658,13 +691,17 @@ spec:
                                       not: {}
                             properties:
                               claims:
+                                description: Claims that must all match.
                                 items:
                                   properties:
                                     claim:
+                                      description: Claim name, such as `groups`.
                                       maxLength: 256
                                       minLength: 1
                                       type: string
                                     values:
+                                      description: The claim must equal one of these
+                                        values, or be a list that contains one.
                                       items:
                                         maxLength: 512
                                         minLength: 1
@@ -680,6 +717,10 @@ spec:
                                 nullable: true
                                 type: array
                               names:
+                                description: 'Client names to allow: API key or Basic
+                                  user names, token subjects (`sub`), or certificate
+                                  common names, DNS names, URIs and email addresses.
+                                  Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
@@ -697,20 +738,26 @@ spec:
                           type: array
                         apiKeys:
                           description: Authenticates clients by an API key in a header.
-                            See the policy reference.
                           nullable: true
                           properties:
                             header:
+                              description: 'Header that carries the API key. Default:
+                                X-Api-Key.'
                               maxLength: 128
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             secret:
+                              description: 'Secret with one client per line: a name,
+                                a space, and an API key of at least 16 characters.'
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the API
+                                    keys. Default: keys.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -722,16 +769,21 @@ spec:
                           type: object
                         basic:
                           description: Authenticates clients by HTTP Basic authentication.
-                            See the policy reference.
                           nullable: true
                           properties:
                             secret:
+                              description: 'Secret in `htpasswd -B` format, with one
+                                user per line: a name, a colon, and a bcrypt password
+                                hash.'
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the htpasswd
+                                    data. Default: auth.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -748,10 +800,12 @@ spec:
                           type: boolean
                         external:
                           description: Sends requests that no other method authenticated
-                            to an external service. See the policy reference.
+                            to an external service.
                           nullable: true
                           properties:
                             responseHeaders:
+                              description: Response headers to copy from the service
+                                to the backend request.
                               items:
                                 maxLength: 128
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -763,19 +817,30 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Timeout for the service''s response, at
+                                most 1m. Default: 5s.'
                               maxLength: 32
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS URL. Defaults
+                                to the system trust store (the Mozilla root CAs in
+                                the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used
+                                    to verify the server. Defaults to the Mozilla
+                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the
+                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -783,9 +848,13 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls`
+                                    with a client certificate, for servers that require
+                                    one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -793,9 +862,14 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends
+                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
+                                        Defaults to all accounts in the Services''
+                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -809,18 +883,27 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone
+                                    on the path can read and modify traffic. Default:
+                                    false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate
+                                    and send as SNI. Defaults to the server's DNS
+                                    name, `NAME.NAMESPACE.svc` for a Service, or the
+                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -844,6 +927,7 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL of the service.
                               maxLength: 2048
                               type: string
                           required:
@@ -892,14 +976,15 @@ spec:
                               type: array
                             claimHeaders:
                               description: Claims to forward to the backend as headers.
-                                See the policy reference.
                               items:
                                 properties:
                                   claim:
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
+                                    description: Name of the header.
                                     maxLength: 128
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                     type: string
@@ -925,24 +1010,29 @@ spec:
                               minLength: 1
                               type: string
                             jwks:
-                              description: The issuer's signing keys. See the policy
-                                reference.
+                              description: The issuer's signing keys.
                               properties:
                                 refresh:
                                   anyOf:
                                   - enum:
                                     - 1500ms, 5s, 1h30m...
                                   - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                  description: 'Interval between fetches of `url`,
+                                    from 10s to 24h. Default: 5m.'
                                   maxLength: 32
                                   type: string
                                 secret:
+                                  description: Secret with the key set.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the
+                                        JSON key set. Default: jwks.json.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -950,16 +1040,25 @@ spec:
                                   - name
                                   type: object
                                 tls:
+                                  description: TLS settings for an HTTPS URL. Defaults
+                                    to the system trust store (the Mozilla root CAs
+                                    in the sidecar image).
                                   nullable: true
                                   properties:
                                     caSecret:
+                                      description: Secret with the CA certificates
+                                        used to verify the server. Defaults to the
+                                        Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
+                                          description: 'Key in the Secret that holds
+                                            the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
                                           pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                           type: string
                                         name:
+                                          description: Name of the Secret.
                                           maxLength: 253
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                           type: string
@@ -967,9 +1066,13 @@ spec:
                                       - name
                                       type: object
                                     clientCertificateSecret:
+                                      description: Secret of type `kubernetes.io/tls`
+                                        with a client certificate, for servers that
+                                        require one.
                                       nullable: true
                                       properties:
                                         name:
+                                          description: Name of the Secret.
                                           maxLength: 253
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                           type: string
@@ -977,9 +1080,15 @@ spec:
                                       - name
                                       type: object
                                     identity:
+                                      description: Mutual TLS with operator-issued
+                                        identities.
                                       nullable: true
                                       properties:
                                         accounts:
+                                          description: 'ServiceAccounts that backends
+                                            may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
+                                            Defaults to all accounts in the Services''
+                                            namespaces.'
                                           items:
                                             anyOf:
                                             - enum:
@@ -993,18 +1102,29 @@ spec:
                                           type: array
                                       type: object
                                     insecureSkipVerify:
+                                      description: 'Disables server verification,
+                                        so anyone on the path can read and modify
+                                        traffic. Default: false.'
                                       type: boolean
                                     maxVersion:
+                                      description: Maximum TLS version. Defaults to
+                                        `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
+                                      description: Minimum TLS version. Defaults to
+                                        `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
+                                      description: Name to verify in the server's
+                                        certificate and send as SNI. Defaults to the
+                                        server's DNS name, `NAME.NAMESPACE.svc` for
+                                        a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -1029,6 +1149,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: URL of the key set.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1064,10 +1185,12 @@ spec:
                               <= duration(''10m'')'
                         oidc:
                           description: Authenticates users by OpenID Connect browser
-                            login. See the policy reference.
+                            login.
                           nullable: true
                           properties:
                             apiRoutes:
+                              description: Path prefixes, such as `/api`, where even
+                                a page navigation gets 401 instead of a login.
                               items:
                                 anyOf:
                                 - enum:
@@ -1078,13 +1201,18 @@ spec:
                               maxItems: 32
                               type: array
                             authorizationParameters:
+                              description: Additional parameters of the authorization
+                                request, such as `prompt` or `audience`.
                               items:
                                 properties:
                                   name:
+                                    description: Name of the parameter.
                                     maxLength: 64
                                     minLength: 1
                                     type: string
                                   value:
+                                    description: Value of the parameter, without URL
+                                      encoding.
                                     maxLength: 1024
                                     type: string
                                 required:
@@ -1094,9 +1222,14 @@ spec:
                               maxItems: 16
                               type: array
                             bearerTokens:
+                              description: Accepts a JWT in Authorization in place
+                                of a session, with the same identity headers and `allow`
+                                rules.
                               nullable: true
                               properties:
                                 audiences:
+                                  description: Audiences to accept in the issuer's
+                                    tokens, in addition to the client ID.
                                   items:
                                     maxLength: 256
                                     minLength: 1
@@ -1104,9 +1237,12 @@ spec:
                                   maxItems: 16
                                   type: array
                                 extraIssuers:
+                                  description: Other issuers whose tokens are accepted.
                                   items:
                                     properties:
                                       audience:
+                                        description: Audience that the issuer's tokens
+                                          must have.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -1115,6 +1251,7 @@ spec:
                                         - enum:
                                           - http(s)://HOST[:PORT][/PATH]
                                         - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                        description: Issuer URL.
                                         maxLength: 2048
                                         type: string
                                     required:
@@ -1125,13 +1262,18 @@ spec:
                                   type: array
                               type: object
                             claimHeaders:
+                              description: Claims to forward to the backend as headers,
+                                in addition to X-Forwarded-User (the `sub` claim),
+                                -Email, -Groups and -Preferred-Username.
                               items:
                                 properties:
                                   claim:
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
+                                    description: Name of the header.
                                     maxLength: 128
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                     type: string
@@ -1142,8 +1284,11 @@ spec:
                               maxItems: 16
                               type: array
                             clientSecret:
+                              description: Secret with the keys `client-id`, `client-secret`
+                                and `cookie-secret`.
                               properties:
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -1151,22 +1296,32 @@ spec:
                               - name
                               type: object
                             cookieDomain:
+                              description: Domain whose hosts share the session, such
+                                as example.com. Defaults to the host where the user
+                                logged in.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                               type: string
                             emailClaim:
+                              description: Claim that holds the user's email address.
+                                Defaults to `email`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             endpoints:
+                              description: Overrides the discovered endpoints, for
+                                an issuer that browsers and pods reach at different
+                                addresses.
                               properties:
                                 authorization:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Authorization endpoint, which browsers
+                                    open to log in.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1175,6 +1330,8 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Logout endpoint, which browsers open
+                                    to sign out.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1183,6 +1340,8 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Key set for verifying tokens, which
+                                    the sidecar fetches.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1191,6 +1350,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1199,15 +1359,23 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: UserInfo endpoint, which the sidecar
+                                    calls for claims that the ID token lacks.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
                               type: object
                             forwardAccessToken:
+                              description: Forwards the access token to the backend
+                                in X-Forwarded-Access-Token.
                               type: boolean
                             forwardIdToken:
+                              description: Forwards the ID token to the backend as
+                                a `Bearer` token in Authorization.
                               type: boolean
                             groupsClaim:
+                              description: Claim that holds the user's groups. Defaults
+                                to `groups`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
@@ -1217,15 +1385,21 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: Issuer URL, exactly as the issuer reports
+                                it.
                               maxLength: 2048
                               type: string
                             pathPrefix:
+                              description: Path under which the listener serves the
+                                login endpoints. Defaults to `/oauth2`.
                               maxLength: 128
                               minLength: 2
                               nullable: true
                               pattern: ^(/[A-Za-z0-9._~-]+)+$
                               type: string
                             redirectHosts:
+                              description: Additional hosts allowed as redirect targets
+                                after login or sign-out.
                               items:
                                 maxLength: 253
                                 pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
@@ -1237,6 +1411,9 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL that the issuer redirects to after
+                                login. Defaults to `/oauth2/callback` on the request's
+                                host.
                               maxLength: 2048
                               nullable: true
                               type: string
@@ -1245,10 +1422,14 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Interval at which the session and its claims
+                                are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
                               nullable: true
                               type: string
                             scopes:
+                              description: Scopes to request. Defaults to `[openid,
+                                email, profile]`.
                               items:
                                 maxLength: 128
                                 pattern: ^[^\x00-\x1F\x7F]+$
@@ -1260,19 +1441,30 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Time after which a user must log in again,
+                                from 1m to 8760h. Default: 168h.'
                               maxLength: 32
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS issuer. Defaults
+                                to the system trust store (the Mozilla root CAs in
+                                the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used
+                                    to verify the server. Defaults to the Mozilla
+                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the
+                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1280,9 +1472,13 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls`
+                                    with a client certificate, for servers that require
+                                    one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1290,9 +1486,14 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends
+                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
+                                        Defaults to all accounts in the Services''
+                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -1306,18 +1507,27 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone
+                                    on the path can read and modify traffic. Default:
+                                    false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate
+                                    and send as SNI. Defaults to the server's DNS
+                                    name, `NAME.NAMESPACE.svc` for a Service, or the
+                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -1359,7 +1569,6 @@ spec:
                               duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
                         public:
                           description: Requests that match any entry skip authentication.
-                            See the policy reference.
                           items:
                             allOf:
                             - anyOf:
@@ -1382,6 +1591,8 @@ spec:
                                       not: {}
                             properties:
                               method:
+                                description: Method to match, in uppercase. Defaults
+                                  to any method.
                                 enum:
                                 - GET
                                 - HEAD
@@ -1406,15 +1617,21 @@ spec:
                                       properties:
                                         value:
                                           not: {}
+                                description: Path to match, without the query. Defaults
+                                  to any path.
                                 nullable: true
                                 properties:
                                   type:
+                                    description: How to compare the path. Defaults
+                                      to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
+                                    description: Path or regular expression to match.
+                                      Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
                                     nullable: true
@@ -1512,10 +1729,12 @@ spec:
                             type: array
                           dns:
                             description: The addresses of a DNS name, re-resolved
-                              when its TTL expires. See the policy reference.
+                              when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends.
+                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -1525,13 +1744,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -1541,6 +1763,8 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless
+                                  of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -1553,8 +1777,7 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service. Fields
-                              as in spec.http.service.
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -1562,9 +1785,13 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without
+                                  its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to
+                                  the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -1573,6 +1800,9 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not
+                                  the target port). Defaults to the Service's only
+                                  port.
                                 maxLength: 63
                                 maximum: 65535
                                 minimum: 1
@@ -1640,10 +1870,13 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: 'Key in the Secret that holds the PEM certificates.
+                                Default: ca.crt.'
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -1668,6 +1901,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -1690,13 +1924,17 @@ spec:
                           nullable: true
                           properties:
                             awsSigv4:
-                              description: The key that signs those requests. See
-                                the policy reference.
+                              description: The key that signs those requests.
                               properties:
                                 credentialsSecret:
+                                  description: Secret with the signing credentials
+                                    in the keys `accessKey` and `secretKey`. Defaults
+                                    to the policy's `awsCredentials` or the pod's
+                                    cloud identity.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1704,6 +1942,7 @@ spec:
                                   - name
                                   type: object
                                 region:
+                                  description: Signing region of the backends.
                                   maxLength: 64
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                   type: string
@@ -1729,30 +1968,43 @@ spec:
                           x-kubernetes-int-or-string: true
                         group:
                           description: Pools the disks of the pods that have the same
-                            cache name and ServiceAccount. See the policy reference.
+                            cache name and ServiceAccount.
                           nullable: true
                           properties:
                             members:
+                              description: Makes the pods readers of another policy's
+                                group, which outlives them.
                               nullable: true
                               properties:
                                 account:
+                                  description: The ServiceAccount that a member must
+                                    have. Defaults to the one in the same namespace
+                                    whose name is `policy`.
                                   maxLength: 317
+                                  nullable: true
                                   pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                   type: string
                                 policy:
+                                  description: The members' `cache.name`, which defaults
+                                    to the name of their SidecarPolicy in the same
+                                    namespace.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
                               required:
-                              - account
                               - policy
                               type: object
                             port:
+                              description: Port on the pod's IP for the other members.
+                                Defaults to 15474, plus one for each earlier listener
+                                that has a group.
                               maximum: 65535
                               minimum: 1
                               nullable: true
                               type: integer
                             readers:
+                              description: ServiceAccounts besides the members' own
+                                that may read through the group.
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -1780,7 +2032,7 @@ spec:
                           type: string
                         local:
                           description: The cache on local disk, whose files are not
-                            encrypted. See the policy reference.
+                            encrypted.
                           nullable: true
                           properties:
                             capacity:
@@ -1789,12 +2041,15 @@ spec:
                                 - 512Ki, 10Mi, 1.5Gi...
                               - multipleOf: 1
                                 pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              description: 'Maximum disk space, at least 1Mi. Default:
+                                1Gi.'
                               maxLength: 24
                               maximum: 999999999
                               minimum: 0
                               nullable: true
                               x-kubernetes-int-or-string: true
                             directory:
+                              description: Directory for the cache's files.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
@@ -1936,10 +2191,12 @@ spec:
                           type: boolean
                         grpc:
                           description: Checks the gRPC health service (`grpc.health.v1`)
-                            instead of `path`. See the policy reference.
+                            instead of `path`.
                           nullable: true
                           properties:
                             service:
+                              description: Service to check, such as `shop.Orders`.
+                                Defaults to the whole server.
                               maxLength: 256
                               minLength: 1
                               nullable: true
@@ -2176,20 +2433,25 @@ spec:
                       - Cancel
                       type: string
                     outlierDetection:
-                      description: Passive health checks. See the policy reference.
+                      description: Passive health checks.
                       properties:
                         baseEjectionTime:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
                         consecutiveErrors:
+                          description: 'Number of consecutive failures that eject
+                            a backend. Default: 5.'
                           maximum: 1000
                           minimum: 0
                           type: integer
                         maxEjectedPercent:
+                          description: 'Maximum percentage of a site''s usable backends
+                            that can be ejected, rounded down. Default: 50.'
                           maximum: 100
                           minimum: 0
                           type: integer
@@ -2198,6 +2460,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Maximum duration of an ejection. Default:
+                            5m.'
                           maxLength: 32
                           type: string
                       type: object
@@ -2219,26 +2483,34 @@ spec:
                           /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     proxyProtocol:
-                      description: PROXY protocol settings. See the policy reference.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
+                          description: Requires a PROXY protocol v1 or v2 header and
+                            closes connections without one.
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits. See the policy reference.
+                      description: Request rate limits.
                       items:
                         properties:
                           burst:
+                            description: Maximum burst of requests after an idle period.
+                              Defaults to the value of `requests`.
                             maximum: 100000
                             minimum: 1
                             nullable: true
                             type: integer
                           header:
+                            description: Header that groups requests when `scope`
+                              is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             nullable: true
                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                             type: string
                           name:
+                            description: Name of the limit in responses, metrics and
+                              errors.
                             maxLength: 63
                             minLength: 1
                             type: string
@@ -2247,13 +2519,18 @@ spec:
                             - enum:
                               - 1500ms, 5s, 1h30m...
                             - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                            description: 'Period that `requests` applies to. Default:
+                              1s.'
                             maxLength: 32
                             type: string
                           requests:
+                            description: Number of requests allowed per period (see
+                              `per`).
                             maximum: 1000000
                             minimum: 1
                             type: integer
                           scope:
+                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -2283,9 +2560,11 @@ spec:
                       x-kubernetes-list-type: map
                     retries:
                       description: Which requests are retried, how many times and
-                        after what delay. See the policy reference.
+                        after what delay.
                       properties:
                         attempts:
+                          description: Maximum number of retries after the first try.
+                            Defaults to `2`.
                           maximum: 10
                           minimum: 0
                           nullable: true
@@ -2295,10 +2574,14 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Minimum delay before a retry. Defaults to no
+                            delay.
                           maxLength: 32
                           nullable: true
                           type: string
                         codes:
+                          description: HTTP statuses, from 400 to 599, that trigger
+                            a retry. Defaults to 502, 503 and 504.
                           items:
                             maximum: 599
                             minimum: 400
@@ -2307,6 +2590,8 @@ spec:
                           nullable: true
                           type: array
                         grpcCodes:
+                          description: gRPC statuses, such as UNAVAILABLE, that trigger
+                            a retry regardless of `methods`. Defaults to none.
                           items:
                             enum:
                             - CANCELLED
@@ -2330,6 +2615,9 @@ spec:
                           nullable: true
                           type: array
                         methods:
+                          description: HTTP methods, in uppercase, that are safe to
+                            retry after a backend has received the request. Defaults
+                            to GET, HEAD and OPTIONS without a body.
                           items:
                             anyOf:
                             - enum:
@@ -2341,27 +2629,42 @@ spec:
                           nullable: true
                           type: array
                         slow:
+                          description: If true, a GET or HEAD is retried on another
+                            backend whenever `timeouts.firstByte` expires.
                           type: boolean
                       type: object
                     routes:
                       description: Rules that match requests, modify them and choose
-                        their sites. See the policy reference.
+                        their sites.
                       items:
                         properties:
                           backendRefs:
+                            description: Sites and Services to split requests among.
+                              Defaults to the listener's sites, in failover order.
                             items:
                               properties:
                                 canary:
+                                  description: Pauses traffic to this site if it fails
+                                    significantly more often than the route's other
+                                    sites.
                                   type: boolean
                                 filters:
+                                  description: Filters for the requests that are assigned
+                                    to this entry.
                                   items:
                                     properties:
                                       cors:
+                                        description: Allows cross-origin requests
+                                          from browsers.
                                         nullable: true
                                         properties:
                                           allowCredentials:
+                                            description: Allows requests with cookies
+                                              or other credentials.
                                             type: boolean
                                           allowHeaders:
+                                            description: Allowed request headers,
+                                              or `*` for all.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2370,6 +2673,8 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowMethods:
+                                            description: Allowed methods besides GET,
+                                              HEAD and POST, or `*` for all.
                                             items:
                                               maxLength: 32
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2378,6 +2683,9 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowOrigins:
+                                            description: Allowed origins, such as
+                                              `https://shop.example.com` or `https://*.example.com`,
+                                              or `*` for all.
                                             items:
                                               maxLength: 253
                                               pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
@@ -2386,6 +2694,8 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           exposeHeaders:
+                                            description: Response headers that scripts
+                                              may read, or `*` for all.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2394,20 +2704,28 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           maxAge:
+                                            description: Seconds for which a browser
+                                              may cache the result of a preflight
+                                              request. Defaults to `5`.
                                             minimum: 1
                                             type: integer
                                         type: object
                                       requestHeaderModifier:
+                                        description: Modifies request headers.
                                         nullable: true
                                         properties:
                                           add:
+                                            description: Headers to append to existing
+                                              values.
                                             items:
                                               properties:
                                                 name:
+                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
+                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2421,6 +2739,7 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
+                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2429,13 +2748,17 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
+                                            description: Headers to set, replacing
+                                              existing values.
                                             items:
                                               properties:
                                                 name:
+                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
+                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2450,20 +2773,31 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       requestMirror:
+                                        description: Mirrors requests to another site.
                                         nullable: true
                                         properties:
                                           backendRef:
+                                            description: The site or Service to mirror
+                                              to.
                                             properties:
                                               name:
+                                                description: Name of the site, or
+                                                  of a Service if `port` is set.
                                                 maxLength: 63
                                                 minLength: 1
                                                 type: string
                                               namespace:
+                                                description: Namespace of the Service.
+                                                  Defaults to the namespace of the
+                                                  listener's `service`, or else of
+                                                  the policy.
                                                 maxLength: 63
                                                 minLength: 1
                                                 nullable: true
                                                 type: string
                                               port:
+                                                description: Port number of the Service
+                                                  (policies only).
                                                 maximum: 65535
                                                 minimum: 1
                                                 nullable: true
@@ -2472,15 +2806,22 @@ spec:
                                             - name
                                             type: object
                                           credentials:
+                                            description: Keeps `Authorization` and
+                                              `Cookie` in mirrored requests.
                                             type: boolean
                                           fraction:
+                                            description: Fraction of requests to mirror,
+                                              for finer control than `percent`.
                                             nullable: true
                                             properties:
                                               denominator:
+                                                description: Denominator of the fraction.
+                                                  Defaults to `100`.
                                                 maximum: 1000000
                                                 minimum: 1
                                                 type: integer
                                               numerator:
+                                                description: Numerator of the fraction.
                                                 maximum: 1000000
                                                 minimum: 0
                                                 type: integer
@@ -2488,6 +2829,8 @@ spec:
                                             - numerator
                                             type: object
                                           percent:
+                                            description: Percentage of requests to
+                                              mirror. Defaults to `100`.
                                             maximum: 100
                                             minimum: 0
                                             nullable: true
@@ -2496,14 +2839,19 @@ spec:
                                         - backendRef
                                         type: object
                                       requestRedirect:
+                                        description: Responds with a redirect.
                                         nullable: true
                                         properties:
                                           hostname:
+                                            description: Host name to redirect to,
+                                              without a port. Defaults to the request's
+                                              host.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
+                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
@@ -2511,6 +2859,7 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
+                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
@@ -2519,10 +2868,15 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
+                                                description: Replaces the matched
+                                                  prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
                                               type:
+                                                description: Whether to replace the
+                                                  entire path or only the matched
+                                                  prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -2531,11 +2885,16 @@ spec:
                                             - type
                                             type: object
                                           port:
+                                            description: Port to redirect to. Defaults
+                                              to the port of `scheme` if that is set,
+                                              or else the request's port.
                                             maximum: 65535
                                             minimum: 1
                                             nullable: true
                                             type: integer
                                           scheme:
+                                            description: Scheme to redirect to. Defaults
+                                              to the request's scheme.
                                             enum:
                                             - http
                                             - https
@@ -2543,6 +2902,8 @@ spec:
                                             nullable: true
                                             type: string
                                           statusCode:
+                                            description: Status code of the redirect.
+                                              Defaults to `302`.
                                             enum:
                                             - 301
                                             - 302
@@ -2554,16 +2915,21 @@ spec:
                                             type: integer
                                         type: object
                                       responseHeaderModifier:
+                                        description: Modifies response headers.
                                         nullable: true
                                         properties:
                                           add:
+                                            description: Headers to append to existing
+                                              values.
                                             items:
                                               properties:
                                                 name:
+                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
+                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2577,6 +2943,7 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
+                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2585,13 +2952,17 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
+                                            description: Headers to set, replacing
+                                              existing values.
                                             items:
                                               properties:
                                                 name:
+                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
+                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2606,6 +2977,7 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       type:
+                                        description: Type of the filter.
                                         enum:
                                         - RequestHeaderModifier
                                         - ResponseHeaderModifier
@@ -2615,14 +2987,18 @@ spec:
                                         - CORS
                                         type: string
                                       urlRewrite:
+                                        description: Rewrites the URL sent to the
+                                          backend.
                                         nullable: true
                                         properties:
                                           hostname:
+                                            description: Replaces the `Host` header.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
+                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
@@ -2630,6 +3006,7 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
+                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
@@ -2638,10 +3015,15 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
+                                                description: Replaces the matched
+                                                  prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
                                               type:
+                                                description: Whether to replace the
+                                                  entire path or only the matched
+                                                  prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -2657,20 +3039,30 @@ spec:
                                   minItems: 1
                                   type: array
                                 name:
+                                  description: Name of the site, or of a Service if
+                                    `port` is set.
                                   maxLength: 63
                                   minLength: 1
                                   type: string
                                 namespace:
+                                  description: Namespace of the Service. Defaults
+                                    to the namespace of the listener's `service`,
+                                    or else of the policy.
                                   maxLength: 63
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 port:
+                                  description: Port number of the Service (policies
+                                    only).
                                   maximum: 65535
                                   minimum: 1
                                   nullable: true
                                   type: integer
                                 weight:
+                                  description: Share of requests relative to the route's
+                                    other sites, regardless of how many backends each
+                                    has. Defaults to `1`.
                                   maximum: 1000000
                                   minimum: 0
                                   type: integer
@@ -2681,14 +3073,21 @@ spec:
                             minItems: 1
                             type: array
                           filters:
+                            description: Filters that modify or redirect requests,
+                              or modify responses.
                             items:
                               properties:
                                 cors:
+                                  description: Allows cross-origin requests from browsers.
                                   nullable: true
                                   properties:
                                     allowCredentials:
+                                      description: Allows requests with cookies or
+                                        other credentials.
                                       type: boolean
                                     allowHeaders:
+                                      description: Allowed request headers, or `*`
+                                        for all.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2697,6 +3096,8 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowMethods:
+                                      description: Allowed methods besides GET, HEAD
+                                        and POST, or `*` for all.
                                       items:
                                         maxLength: 32
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2705,6 +3106,8 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowOrigins:
+                                      description: Allowed origins, such as `https://shop.example.com`
+                                        or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
                                         pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
@@ -2713,6 +3116,8 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     exposeHeaders:
+                                      description: Response headers that scripts may
+                                        read, or `*` for all.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2721,20 +3126,27 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     maxAge:
+                                      description: Seconds for which a browser may
+                                        cache the result of a preflight request. Defaults
+                                        to `5`.
                                       minimum: 1
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
+                                  description: Modifies request headers.
                                   nullable: true
                                   properties:
                                     add:
+                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2748,6 +3160,7 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
+                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2756,13 +3169,17 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
+                                      description: Headers to set, replacing existing
+                                        values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2785,20 +3202,29 @@ spec:
                                       : [], has(self.remove) ? self.remove : []].all(names,
                                       names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
+                                  description: Mirrors requests to another site.
                                   nullable: true
                                   properties:
                                     backendRef:
+                                      description: The site or Service to mirror to.
                                       properties:
                                         name:
+                                          description: Name of the site, or of a Service
+                                            if `port` is set.
                                           maxLength: 63
                                           minLength: 1
                                           type: string
                                         namespace:
+                                          description: Namespace of the Service. Defaults
+                                            to the namespace of the listener's `service`,
+                                            or else of the policy.
                                           maxLength: 63
                                           minLength: 1
                                           nullable: true
                                           type: string
                                         port:
+                                          description: Port number of the Service
+                                            (policies only).
                                           maximum: 65535
                                           minimum: 1
                                           nullable: true
@@ -2807,15 +3233,22 @@ spec:
                                       - name
                                       type: object
                                     credentials:
+                                      description: Keeps `Authorization` and `Cookie`
+                                        in mirrored requests.
                                       type: boolean
                                     fraction:
+                                      description: Fraction of requests to mirror,
+                                        for finer control than `percent`.
                                       nullable: true
                                       properties:
                                         denominator:
+                                          description: Denominator of the fraction.
+                                            Defaults to `100`.
                                           maximum: 1000000
                                           minimum: 1
                                           type: integer
                                         numerator:
+                                          description: Numerator of the fraction.
                                           maximum: 1000000
                                           minimum: 0
                                           type: integer
@@ -2823,6 +3256,8 @@ spec:
                                       - numerator
                                       type: object
                                     percent:
+                                      description: Percentage of requests to mirror.
+                                        Defaults to `100`.
                                       maximum: 100
                                       minimum: 0
                                       nullable: true
@@ -2839,14 +3274,18 @@ spec:
                                       <= (has(self.fraction.denominator) ? self.fraction.denominator
                                       : 100)'
                                 requestRedirect:
+                                  description: Responds with a redirect.
                                   nullable: true
                                   properties:
                                     hostname:
+                                      description: Host name to redirect to, without
+                                        a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
+                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
@@ -2854,6 +3293,7 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
@@ -2862,10 +3302,14 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the matched prefix
+                                            of the path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
                                         type:
+                                          description: Whether to replace the entire
+                                            path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -2880,11 +3324,16 @@ spec:
                                           == 'ReplaceFullPath') && has(self.replacePrefixMatch)
                                           == (self.type == 'ReplacePrefixMatch')
                                     port:
+                                      description: Port to redirect to. Defaults to
+                                        the port of `scheme` if that is set, or else
+                                        the request's port.
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
                                       type: integer
                                     scheme:
+                                      description: Scheme to redirect to. Defaults
+                                        to the request's scheme.
                                       enum:
                                       - http
                                       - https
@@ -2892,6 +3341,8 @@ spec:
                                       nullable: true
                                       type: string
                                     statusCode:
+                                      description: Status code of the redirect. Defaults
+                                        to `302`.
                                       enum:
                                       - 301
                                       - 302
@@ -2903,16 +3354,20 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
+                                  description: Modifies response headers.
                                   nullable: true
                                   properties:
                                     add:
+                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2926,6 +3381,7 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
+                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2934,13 +3390,17 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
+                                      description: Headers to set, replacing existing
+                                        values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2963,6 +3423,7 @@ spec:
                                       : [], has(self.remove) ? self.remove : []].all(names,
                                       names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
+                                  description: Type of the filter.
                                   enum:
                                   - RequestHeaderModifier
                                   - ResponseHeaderModifier
@@ -2972,14 +3433,17 @@ spec:
                                   - CORS
                                   type: string
                                 urlRewrite:
+                                  description: Rewrites the URL sent to the backend.
                                   nullable: true
                                   properties:
                                     hostname:
+                                      description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
+                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
@@ -2987,6 +3451,7 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
@@ -2995,10 +3460,14 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the matched prefix
+                                            of the path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
                                         type:
+                                          description: Whether to replace the entire
+                                            path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -3030,26 +3499,36 @@ spec:
                             minItems: 1
                             type: array
                           matches:
+                            description: Match conditions. Defaults to all requests.
                             items:
                               properties:
                                 grpcMethod:
+                                  description: Regular expression for the method name
+                                    of a gRPC call, which is the last segment of its
+                                    path.
                                   maxLength: 256
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 headers:
+                                  description: Headers to match.
                                   items:
                                     properties:
                                       name:
+                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
+                                        description: How to compare the value. Defaults
+                                          to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
+                                        description: Value or regular expression to
+                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -3068,6 +3547,8 @@ spec:
                                   - name
                                   x-kubernetes-list-type: map
                                 method:
+                                  description: Method to match, in uppercase. Defaults
+                                    to any method.
                                   enum:
                                   - GET
                                   - HEAD
@@ -3082,14 +3563,20 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
+                                  description: Path to match, without the query. Defaults
+                                    to any path.
                                   properties:
                                     type:
+                                      description: How to compare the path. Defaults
+                                        to `PathPrefix`.
                                       enum:
                                       - Exact
                                       - PathPrefix
                                       - RegularExpression
                                       type: string
                                     value:
+                                      description: Path or regular expression to match.
+                                        Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
                                       type: string
@@ -3106,18 +3593,24 @@ spec:
                                       || !has(self.value) || (''''.matches(self.value)
                                       ? true : true)'
                                 queryParams:
+                                  description: Query parameters to match.
                                   items:
                                     properties:
                                       name:
+                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
+                                        description: How to compare the value. Defaults
+                                          to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
+                                        description: Value or regular expression to
+                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -3140,10 +3633,14 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the route in logs, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           onSiteDown:
+                            description: How to handle requests for a site with no
+                              healthy backend. Defaults to Fail, or UseOthers if `splitBy`
+                              is set.
                             enum:
                             - Fail
                             - UseOthers
@@ -3151,9 +3648,12 @@ spec:
                             nullable: true
                             type: string
                           retry:
+                            description: Retry policy for this route.
                             nullable: true
                             properties:
                               attempts:
+                                description: Maximum number of retries after the first
+                                  try. Defaults to `2`.
                                 maximum: 10
                                 minimum: 0
                                 nullable: true
@@ -3163,10 +3663,14 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Minimum delay before a retry. Defaults
+                                  to no delay.
                                 maxLength: 32
                                 nullable: true
                                 type: string
                               codes:
+                                description: HTTP statuses, from 400 to 599, that
+                                  trigger a retry. Defaults to 502, 503 and 504.
                                 items:
                                   maximum: 599
                                   minimum: 400
@@ -3175,6 +3679,9 @@ spec:
                                 nullable: true
                                 type: array
                               grpcCodes:
+                                description: gRPC statuses, such as UNAVAILABLE, that
+                                  trigger a retry regardless of `methods`. Defaults
+                                  to none.
                                 items:
                                   enum:
                                   - CANCELLED
@@ -3198,6 +3705,9 @@ spec:
                                 nullable: true
                                 type: array
                               methods:
+                                description: HTTP methods, in uppercase, that are
+                                  safe to retry after a backend has received the request.
+                                  Defaults to GET, HEAD and OPTIONS without a body.
                                 items:
                                   anyOf:
                                   - enum:
@@ -3210,6 +3720,8 @@ spec:
                                 type: array
                             type: object
                           sessionPersistence:
+                            description: Keeps each client on one backend, by means
+                              of a cookie or header that the sidecar sets.
                             nullable: true
                             properties:
                               absoluteTimeout:
@@ -3217,42 +3729,59 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
                                 type: string
                               cookieConfig:
+                                description: Settings of the cookie.
                                 properties:
                                   lifetimeType:
+                                    description: A Session cookie lasts until the
+                                      browser is closed. Defaults to `Session`.
                                     enum:
                                     - Session
                                     - Permanent
                                     type: string
                                 type: object
                               sessionName:
+                                description: Name of the cookie or header. Defaults
+                                  to a name that is unique to the route.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               type:
+                                description: Whether the sidecar sets a cookie, or
+                                  a response header that the client must send back.
+                                  Defaults to `Cookie`.
                                 enum:
                                 - Cookie
                                 - Header
                                 type: string
                             type: object
                           splitBy:
+                            description: 'Makes the split sticky: requests with the
+                              same authenticated user, header value or cookie value
+                              go to the same site.'
                             nullable: true
                             properties:
                               cookie:
+                                description: Name of a cookie that the application
+                                  sets.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               header:
+                                description: Name of a header, such as `X-User`.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               user:
+                                description: If `true`, requests with the same authenticated
+                                  client name go to the same site.
                                 enum:
                                 - true
                                 type: boolean
@@ -3262,12 +3791,15 @@ spec:
                               rule: 'has(self.user) ? !has(self.header) && !has(self.cookie)
                                 : has(self.header) != has(self.cookie)'
                           timeouts:
+                            description: Timeouts for this route, overriding the listener's.
                             properties:
                               backendRequest:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Per-try timeout, until the end of the
+                                  response.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -3276,6 +3808,8 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Timeout for the entire request, including
+                                  retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -3316,8 +3850,7 @@ spec:
                       x-kubernetes-list-type: map
                     service:
                       description: 'Intercepts traffic to a Service: its DNS names
-                        resolve to this listener, so application URLs need not change.
-                        See the policy reference.'
+                        resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -3325,9 +3858,13 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without
+                            its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's
+                            namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -3336,6 +3873,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the
+                            target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -3347,13 +3886,21 @@ spec:
                       type: object
                     sidekick:
                       description: Built-in endpoints compatible with MinIO's sidekick
-                        load balancer. See the policy reference.
+                        load balancer.
                       properties:
                         certificates:
+                          description: 'GET `/v1/certificates` returns the listener''s
+                            self-signed certificate in PEM, or 404 if it has none.
+                            Default: false.'
                           type: boolean
                         health:
+                          description: 'GET `/v1/health` returns 200 if any site has
+                            a healthy backend, and 502 otherwise. Default: false.'
                           type: boolean
                         metrics:
+                          description: 'GET `/.prometheus/metrics` returns requests,
+                            errors and bytes per backend, with the metric names of
+                            MinIO''s sidekick. Default: false.'
                           type: boolean
                       type: object
                     sites:
@@ -3374,10 +3921,15 @@ spec:
                           awsSigv4:
                             description: Signs requests to the backends with AWS Signature
                               Version 4, using this site's credentials, so that the
-                              application needs none. See the policy reference.
+                              application needs none.
                             nullable: true
                             properties:
+                              asPod:
+                                description: Makes the site the pod's own S3 endpoint.
+                                type: boolean
                               clientEndpoints:
+                                description: Host names that S3 clients use as their
+                                  endpoint.
                                 items:
                                   anyOf:
                                   - enum:
@@ -3389,9 +3941,14 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: set
                               credentialsSecret:
+                                description: Secret with the signing credentials in
+                                  the keys `accessKey` and `secretKey`. Defaults to
+                                  the policy's `awsCredentials` or the pod's cloud
+                                  identity.
                                 nullable: true
                                 properties:
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -3399,24 +3956,31 @@ spec:
                                 - name
                                 type: object
                               region:
+                                description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               service:
+                                description: 'Signing name of the AWS service, such
+                                  as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               unsignedPayload:
+                                description: Leaves S3 request bodies unsigned on
+                                  plaintext connections too; over TLS they are never
+                                  signed.
                                 type: boolean
                             required:
                             - region
                             type: object
                           backends:
-                            description: Sources of the site's backends. Fields as
-                              in spec.http.backends.
+                            description: Sources of the site's backends.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges
+                                    such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -3465,9 +4029,13 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved
+                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into
+                                        backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -3477,13 +4045,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -3493,6 +4064,8 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless
+                                        of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -3505,6 +4078,7 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -3513,9 +4087,13 @@ spec:
                                         - NAME alone, with the namespace in its own
                                           field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`,
+                                        without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults
+                                        to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -3524,6 +4102,9 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port
+                                        (not the target port). Defaults to the Service's
+                                        only port.
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -3534,6 +4115,9 @@ spec:
                                   - name
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source,
+                                    relative to the other backends of the site. Default:
+                                    1.'
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -3596,17 +4180,23 @@ spec:
                                     identity:
                                       not: {}
                             description: Uses TLS for requests and health checks to
-                              the backends. Fields as in spec.tcp.backendTls.
+                              the backends.
                             nullable: true
                             properties:
                               caSecret:
+                                description: Secret with the CA certificates used
+                                  to verify the server. Defaults to the Mozilla root
+                                  CAs.
                                 nullable: true
                                 properties:
                                   key:
+                                    description: 'Key in the Secret that holds the
+                                      PEM certificates. Default: ca.crt.'
                                     maxLength: 253
                                     pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                     type: string
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -3614,9 +4204,12 @@ spec:
                                 - name
                                 type: object
                               clientCertificateSecret:
+                                description: Secret of type `kubernetes.io/tls` with
+                                  a client certificate, for servers that require one.
                                 nullable: true
                                 properties:
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -3634,9 +4227,13 @@ spec:
                                       properties:
                                         accounts:
                                           not: {}
+                                description: Mutual TLS with operator-issued identities.
                                 nullable: true
                                 properties:
                                   accounts:
+                                    description: 'ServiceAccounts that backends may
+                                      run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults
+                                      to all accounts in the Services'' namespaces.'
                                     items:
                                       anyOf:
                                       - enum:
@@ -3650,18 +4247,27 @@ spec:
                                     type: array
                                 type: object
                               insecureSkipVerify:
+                                description: 'Disables server verification, so anyone
+                                  on the path can read and modify traffic. Default:
+                                  false.'
                                 type: boolean
                               maxVersion:
+                                description: Maximum TLS version. Defaults to `TLSv1.3`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               minVersion:
+                                description: Minimum TLS version. Defaults to `TLSv1.2`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               serverName:
+                                description: Name to verify in the server's certificate
+                                  and send as SNI. Defaults to the server's DNS name,
+                                  `NAME.NAMESPACE.svc` for a Service, or the IP of
+                                  a static address.
                                 maxLength: 253
                                 nullable: true
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3706,13 +4312,15 @@ spec:
                       nullable: true
                       type: string
                     timeouts:
-                      description: Request timeouts. See the policy reference.
+                      description: Request timeouts.
                       properties:
                         connect:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for connecting to a backend, including
+                            TLS. Default: 2s.'
                           maxLength: 32
                           type: string
                         firstByte:
@@ -3720,6 +4328,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Time to wait for the response to a GET or HEAD
+                            before it may be retried on another backend.
                           maxLength: 32
                           type: string
                         idle:
@@ -3727,6 +4337,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Fails a request that makes no progress in
+                            either direction for this long. Default: 5m.'
                           maxLength: 32
                           type: string
                         keepAlive:
@@ -3734,6 +4346,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'How long an idle backend connection is kept
+                            open. Default: 3s.'
                           maxLength: 32
                           type: string
                         total:
@@ -3741,6 +4355,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Timeout for the entire request, including retries
+                            and bodies. Defaults to no timeout.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -3781,6 +4397,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -3789,21 +4406,27 @@ spec:
                           type: object
                         clientCa:
                           description: Requests client certificates (mutual TLS).
-                            See the policy reference.
                           nullable: true
                           properties:
                             mode:
+                              description: 'Required rejects clients without a certificate;
+                                Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
+                              description: Secret with the CA certificates used to
+                                verify clients.
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM
+                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -3815,10 +4438,12 @@ spec:
                           type: object
                         identity:
                           description: Uses the sidecar's operator-issued identity
-                            as the certificate. See the policy reference.
+                            as the certificate.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
+                                or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 anyOf:
                                 - enum:
@@ -3840,10 +4465,12 @@ spec:
                           type: string
                         selfSigned:
                           description: Uses a self-signed certificate that each sidecar
-                            generates at startup. See the policy reference.
+                            generates at startup.
                           nullable: true
                           properties:
                             hosts:
+                              description: Host names and IP addresses to include
+                                in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3864,21 +4491,27 @@ spec:
                           define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context. See
-                        the policy reference.
+                      description: Traces each request using W3C Trace Context.
                       nullable: true
                       properties:
                         export:
+                          description: Sends a span for each sampled request to an
+                            OpenTelemetry collector.
                           nullable: true
                           properties:
                             headersSecret:
+                              description: 'Secret with headers for the collector,
+                                such as an API key, one `Name: value` per line.'
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the headers.
+                                    Default: headers.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -3886,20 +4519,31 @@ spec:
                               - name
                               type: object
                             serviceName:
+                              description: 'Value of `service.name` in spans. Default:
+                                sidecar.'
                               maxLength: 255
                               minLength: 1
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS URL. Defaults
+                                to the system trust store (the Mozilla root CAs in
+                                the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used
+                                    to verify the server. Defaults to the Mozilla
+                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the
+                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -3907,9 +4551,13 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls`
+                                    with a client certificate, for servers that require
+                                    one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -3917,9 +4565,14 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends
+                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
+                                        Defaults to all accounts in the Services''
+                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -3933,18 +4586,27 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone
+                                    on the path can read and modify traffic. Default:
+                                    false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate
+                                    and send as SNI. Defaults to the server's DNS
+                                    name, `NAME.NAMESPACE.svc` for a Service, or the
+                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3968,6 +4630,8 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL of the collector's traces endpoint,
+                                such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
                               type: string
                           required:
@@ -3980,6 +4644,8 @@ spec:
                               TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
+                          description: 'Samples one in this many new traces, chosen
+                            at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
@@ -4122,6 +4788,7 @@ spec:
                     items:
                       properties:
                         name:
+                          description: Name of the Secret in the pod's namespace.
                           maxLength: 253
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                           type: string
@@ -4135,26 +4802,31 @@ spec:
                     x-kubernetes-list-type: map
                   livenessProbe:
                     description: Timings of the liveness probe. Defaults to a period
-                      of 10 seconds, a timeout of 5 seconds and 3 failures. See the
-                      policy reference.
+                      of 10 seconds, a timeout of 5 seconds and 3 failures.
                     nullable: true
                     properties:
                       failureThreshold:
+                        description: Number of consecutive failures after which the
+                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
+                        description: Seconds between the container's start and the
+                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
+                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
+                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -4197,10 +4869,12 @@ spec:
                     type: string
                   proxy:
                     description: Forward proxy for the sidecar's requests to STS,
-                      cache stores and token issuers. See the policy reference.
+                      cache stores and token issuers.
                     nullable: true
                     properties:
                       noProxy:
+                        description: 'Hosts that bypass the proxy: domains and IP
+                          addresses, each with an optional port, and CIDR ranges.'
                         items:
                           maxLength: 260
                           pattern: ^[-A-Za-z0-9*._:/\[\]]+$
@@ -4213,18 +4887,24 @@ spec:
                         - enum:
                           - http(s)://HOST[:PORT][/PATH]
                         - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                        description: URL of a proxy that needs no credentials, such
+                          as `http://proxy.example.com:3128`.
                         maxLength: 2048
                         nullable: true
                         type: string
                       urlSecret:
+                        description: Secret with the URL of a proxy that needs credentials,
+                          such as `http://USER:PASSWORD@proxy.example.com:3128`.
                         nullable: true
                         properties:
                           key:
                             default: url
+                            description: Key in the Secret that holds the URL.
                             maxLength: 253
                             pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                             type: string
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
@@ -4240,10 +4920,12 @@ spec:
                       limits: {}
                       requests: {}
                     description: CPU, memory and ephemeral storage requests and limits
-                      for the sidecar. See the policy reference.
+                      for the sidecar.
                     properties:
                       limits:
                         default: {}
+                        description: Resource limits. Defaults to `128Mi` memory and
+                          no CPU limit.
                         properties:
                           cpu:
                             anyOf:
@@ -4251,6 +4933,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4262,6 +4946,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4273,6 +4959,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4281,6 +4969,8 @@ spec:
                         type: object
                       requests:
                         default: {}
+                        description: Resources that the scheduler reserves. Defaults
+                          to `50m` CPU and `32Mi` memory.
                         properties:
                           cpu:
                             anyOf:
@@ -4288,6 +4978,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4299,6 +4991,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4310,6 +5004,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4335,10 +5031,12 @@ spec:
                         <= 0'
                   rollout:
                     description: Rolls out a new image, from the policy or the operator,
-                      to a fraction of new pods first. See the policy reference.
+                      to a fraction of new pods first.
                     nullable: true
                     properties:
                       approvedImage:
+                        description: Promotes this image to all new pods immediately,
+                          even after a halted rollout.
                         maxLength: 512
                         nullable: true
                         pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
@@ -4349,10 +5047,14 @@ spec:
                           - 1% to 100%
                         - pattern: ^([1-9][0-9]?|100)%$
                         default: 10%
+                        description: Percentage of new pods that get the new image
+                          first.
                         maxLength: 4
                         type: string
                       proceed:
                         default: Automatic
+                        description: Automatic promotes the image to all new pods
+                          once `window` has elapsed.
                         enum:
                         - Automatic
                         - Manual
@@ -4363,6 +5065,8 @@ spec:
                           - 1500ms, 5s, 1h30m...
                         - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         default: 10m
+                        description: How long the first canary pod must run before
+                          all new pods get the image.
                         maxLength: 32
                         type: string
                     type: object
@@ -4374,26 +5078,31 @@ spec:
                     type: integer
                   startupProbe:
                     description: Timings of the startup probe. Defaults to a period
-                      of 1 second, a timeout of 2 seconds and 600 failures. Fields
-                      as in spec.injection.livenessProbe.
+                      of 1 second, a timeout of 2 seconds and 600 failures.
                     nullable: true
                     properties:
                       failureThreshold:
+                        description: Number of consecutive failures after which the
+                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
+                        description: Seconds between the container's start and the
+                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
+                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
+                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -4402,19 +5111,22 @@ spec:
                   volumeMounts:
                     default: []
                     description: Pod volumes to mount in the sidecar, for Unix sockets
-                      shared with the application or for a cache. See the policy reference.
+                      shared with the application or for a cache.
                     items:
                       properties:
                         mountPath:
+                          description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
                           pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
                           type: string
                         name:
+                          description: Name of the volume in the pod.
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
+                          description: 'Mounts the volume read-only. Default: false.'
                           type: boolean
                       required:
                       - mountPath
@@ -4474,10 +5186,11 @@ spec:
                     type: integer
                   redis:
                     description: Also serves the store to Redis clients, on loopback.
-                      See the policy reference.
                     nullable: true
                     properties:
                       cacheDatabases:
+                        description: Databases, from 0 to 15, whose oldest keys are
+                          evicted when the store is full.
                         items:
                           maximum: 15
                           minimum: 0
@@ -4486,16 +5199,19 @@ spec:
                         type: array
                       port:
                         default: 6379
+                        description: Port for Redis clients.
                         maximum: 65535
                         minimum: 1
                         type: integer
                       waitForPeers:
                         default: true
+                        description: Acknowledges a write once the reachable peers
+                          have it, or after a second.
                         type: boolean
                     type: object
                   snapshot:
                     description: Writes snapshots, so that data survives even if all
-                      sidecars stop. See the policy reference.
+                      sidecars stop.
                     nullable: true
                     properties:
                       interval:
@@ -4504,9 +5220,12 @@ spec:
                           - 1500ms, 5s, 1h30m...
                         - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         default: 5m
+                        description: Interval between snapshots.
                         maxLength: 32
                         type: string
                       mountPath:
+                        description: Directory under one of `injection.volumeMounts`,
+                          with space for twice the data.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -4671,16 +5390,19 @@ spec:
                                       properties:
                                         method:
                                           not: {}
-                                description: gRPC service and method to match. See
-                                  the policy reference.
+                                description: gRPC service and method to match.
                                 nullable: true
                                 properties:
                                   method:
+                                    description: The method, such as `Charge`. Defaults
+                                      to all methods.
                                     maxLength: 256
                                     nullable: true
                                     pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
                                     type: string
                                   service:
+                                    description: The service with its package, such
+                                      as `pay.Pay`.
                                     maxLength: 256
                                     pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
                                     type: string
@@ -4705,16 +5427,20 @@ spec:
                                 type: string
                               path:
                                 description: Path to match, without the query. Defaults
-                                  to any path. Fields as in spec.http.authentication.public.path.
+                                  to any path.
                                 nullable: true
                                 properties:
                                   type:
+                                    description: How to compare the path. Defaults
+                                      to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
+                                    description: Path or regular expression to match.
+                                      Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
                                     type: string
@@ -4801,8 +5527,7 @@ spec:
                     x-kubernetes-list-type: set
                   open:
                     description: Ports that accept every caller, even in plaintext,
-                      such as those for an ingress controller or Prometheus. See the
-                      policy reference.
+                      such as those for an ingress controller or Prometheus.
                     items:
                       allOf:
                       - anyOf:
@@ -4816,6 +5541,7 @@ spec:
                                 not: {}
                       properties:
                         ports:
+                          description: Container ports to open.
                           items:
                             maximum: 65535
                             minimum: 1
@@ -4824,6 +5550,8 @@ spec:
                           minItems: 1
                           type: array
                         to:
+                          description: Names of the ServiceAccounts in this namespace
+                            whose pods open the ports. Defaults to all accounts.
                           items:
                             maxLength: 253
                             pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
@@ -4862,16 +5590,22 @@ spec:
               podSelector:
                 default: {}
                 description: Selects the opted-in pods that this policy applies to.
-                  Defaults to all opted-in pods in the namespace. See the policy reference.
+                  Defaults to all opted-in pods in the namespace.
                 properties:
                   matchExpressions:
+                    description: matchExpressions is a list of label selector requirements.
                     items:
                       properties:
                         key:
+                          description: key is the label key that the selector applies
+                            to.
                           type: string
                         operator:
+                          description: operator represents a key's relationship to
+                            a set of values.
                           type: string
                         values:
+                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -4883,6 +5617,7 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
+                    description: matchLabels is a map of {key,value} pairs.
                     type: object
                 type: object
               priority:
@@ -4893,6 +5628,230 @@ spec:
                 maximum: 1000000
                 minimum: -1000000
                 type: integer
+              s3:
+                allOf:
+                - anyOf:
+                  - properties:
+                      caSecret:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        caSecret:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      credentialsSecret:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        credentialsSecret:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      endpoint:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        endpoint:
+                          not: {}
+                description: Caches S3 for unmodified applications. Adds the HTTP
+                  listener `s3` on 127.0.0.1:15469, and sets `AWS_ENDPOINT_URL_S3`
+                  in new pods. The sidecar signs the requests, so every caller in
+                  the pod acts as the pod's role.
+                nullable: true
+                properties:
+                  caSecret:
+                    description: Secret with the CA certificates used to verify the
+                      store. Defaults to the Mozilla root CAs.
+                    nullable: true
+                    properties:
+                      key:
+                        default: ca.crt
+                        description: Key in the Secret that holds the PEM certificates.
+                        maxLength: 253
+                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        type: string
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  cache:
+                    allOf:
+                    - anyOf:
+                      - properties:
+                          immutable:
+                            enum:
+                            - 'any but empty: set or remove this key'
+                      - not:
+                          properties:
+                            immutable:
+                              not: {}
+                    description: Settings of the cache. Defaults to 1Gi of local disk.
+                    nullable: true
+                    properties:
+                      group:
+                        description: Pools the disks of the pods that have the same
+                          cache name and ServiceAccount.
+                        nullable: true
+                        properties:
+                          members:
+                            description: Makes the pods readers of another policy's
+                              group, which outlives them.
+                            nullable: true
+                            properties:
+                              account:
+                                description: The ServiceAccount that a member must
+                                  have. Defaults to the one in the same namespace
+                                  whose name is `policy`.
+                                maxLength: 317
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                type: string
+                              policy:
+                                description: The members' `cache.name`, which defaults
+                                  to the name of their SidecarPolicy in the same namespace.
+                                maxLength: 253
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                type: string
+                            required:
+                            - policy
+                            type: object
+                          port:
+                            description: Port on the pod's IP for the other members.
+                              Defaults to 15474, plus one for each earlier listener
+                              that has a group.
+                            maximum: 65535
+                            minimum: 1
+                            nullable: true
+                            type: integer
+                          readers:
+                            description: ServiceAccounts besides the members' own
+                              that may read through the group.
+                            items:
+                              maxLength: 317
+                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                              type: string
+                            maxItems: 64
+                            type: array
+                        type: object
+                      immutable:
+                        description: Limits `revalidateAfter` to the paths of objects
+                          that never change, such as `*.parquet` or `/BUCKET/models/*`.
+                        items:
+                          maxLength: 1024
+                          pattern: ^[/*][^?#\s]*$
+                          type: string
+                        maxItems: 64
+                        minItems: 1
+                        nullable: true
+                        type: array
+                      kmsObjects:
+                        description: Whether KMS-encrypted objects are cached. Defaults
+                          to `Bypass`.
+                        enum:
+                        - Bypass
+                        - Allow
+                        type: string
+                      local:
+                        description: The cache on local disk, whose files are not
+                          encrypted.
+                        nullable: true
+                        properties:
+                          capacity:
+                            anyOf:
+                            - enum:
+                              - 512Ki, 10Mi, 1.5Gi...
+                            - multipleOf: 1
+                              pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            default: 1Gi
+                            description: Maximum disk space, at least 1Mi.
+                            maxLength: 24
+                            maximum: 999999999
+                            minimum: 0
+                            nullable: true
+                            x-kubernetes-int-or-string: true
+                          directory:
+                            description: Directory for the cache's files.
+                            maxLength: 1024
+                            minLength: 1
+                            nullable: true
+                            type: string
+                        type: object
+                      members:
+                        description: Reads through the permanent members that have
+                          this name for their cache and their ServiceAccount.
+                        maxLength: 63
+                        nullable: true
+                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                      name:
+                        description: Name of the cache's group, and of its data on
+                          disk. Defaults to `kv.name`, or else the policy's name.
+                        maxLength: 55
+                        nullable: true
+                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                      revalidateAfter:
+                        anyOf:
+                        - enum:
+                          - 1500ms, 5s, 1h30m...
+                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        description: Time for which a role that the store has allowed
+                          to read an object gets hits without another request. Defaults
+                          to the time that `members` have, or else `0s`.
+                        maxLength: 32
+                        nullable: true
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: members cannot be used with name, local or group, which
+                        belong in the members' policy
+                      rule: '!has(self.members) || !(has(self.name) || has(self.local)
+                        || has(self.group))'
+                  credentialsSecret:
+                    description: Secret with the signing credentials in the keys `accessKey`
+                      and `secretKey`. Defaults to the pod's role, from IRSA, EKS
+                      Pod Identity or `awsCredentials`.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  endpoint:
+                    anyOf:
+                    - enum:
+                      - http(s)://HOST[:PORT][/PATH]
+                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    description: URL of another store, such as `http://minio:9000`.
+                      Defaults to AWS's endpoint for `region`.
+                    maxLength: 2048
+                    nullable: true
+                    type: string
+                  region:
+                    description: Region of the buckets, such as `eu-central-1`.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - region
+                type: object
+                x-kubernetes-validations:
+                - message: 'endpoint must not have a path: clients name the bucket'
+                  rule: '!has(self.endpoint) || self.endpoint.matches(''://[^/]+/?$'')'
+                - message: caSecret needs an https endpoint
+                  rule: '!has(self.caSecret) || !has(self.endpoint) || self.endpoint.startsWith(''https:'')'
               tcp:
                 description: TCP listeners that the sidecar opens for the application.
                   Each connection is proxied unchanged to one backend.
@@ -4919,17 +5878,22 @@ spec:
                   properties:
                     accessLog:
                       description: Logs one line to standard output when a connection
-                        ends. See the policy reference.
+                        ends.
                       nullable: true
                       properties:
                         errorsOnly:
+                          description: Logs only connections and sessions that ended
+                            abnormally.
                           type: boolean
                         format:
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
+                          description: 'Logs one in this many connections or sessions,
+                            chosen at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
@@ -4944,14 +5908,16 @@ spec:
                       type: string
                     backendLimits:
                       description: Concurrency limits per backend, for this sidecar.
-                        See the policy reference.
                       properties:
                         maxConnections:
+                          description: Maximum connections per backend. Defaults to
+                            unlimited.
                           maximum: 1000000
                           minimum: 1
                           nullable: true
                           type: integer
                         maxQueued:
+                          description: 'Maximum queued clients. Default: 1024.'
                           maximum: 65536
                           minimum: 0
                           type: integer
@@ -4960,6 +5926,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Time in the queue after which a client is
+                            disconnected. Default: 5s.'
                           maxLength: 32
                           type: string
                       type: object
@@ -4996,10 +5964,13 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: 'Key in the Secret that holds the PEM certificates.
+                                Default: ca.crt.'
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -5012,6 +5983,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -5030,10 +6002,12 @@ spec:
                                   accounts:
                                     not: {}
                           description: Mutual TLS with operator-issued identities.
-                            See the policy reference.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts that backends may run
+                                as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to
+                                all accounts in the Services'' namespaces.'
                               items:
                                 anyOf:
                                 - enum:
@@ -5093,10 +6067,12 @@ spec:
                           : false))'
                     backends:
                       description: Backend sources, balanced as one set. Defaults
-                        to the captured Service or host, if any. Fields as in spec.http.backends.
+                        to the captured Service or host, if any.
                       items:
                         properties:
                           addresses:
+                            description: Static addresses, `ip:port`, with ranges
+                              such as `10.9.0.{1...4}:9000`.
                             items:
                               maxLength: 80
                               not:
@@ -5143,9 +6119,13 @@ spec:
                             nullable: true
                             type: array
                           dns:
+                            description: The addresses of a DNS name, re-resolved
+                              when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends.
+                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -5155,13 +6135,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -5171,6 +6154,8 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless
+                                  of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -5183,6 +6168,7 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -5190,9 +6176,13 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without
+                                  its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to
+                                  the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5201,6 +6191,9 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not
+                                  the target port). Defaults to the Service's only
+                                  port.
                                 maxLength: 63
                                 maximum: 65535
                                 minimum: 1
@@ -5211,6 +6204,9 @@ spec:
                             - name
                             type: object
                           weight:
+                            description: 'Weight of each backend from this source,
+                              relative to the other backends of the site. Default:
+                              1.'
                             maximum: 1000
                             minimum: 0
                             type: integer
@@ -5249,18 +6245,23 @@ spec:
                                 not: {}
                       description: Active health checks for each backend. Defaults
                         to a TCP connect every 5s, over TLS if backendTls is set.
-                        See the policy reference.
                       properties:
                         enabled:
+                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
+                          description: 'Number of consecutive successful checks that
+                            mark a backend up. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
                         http:
+                          description: Sends an HTTP GET, often to another port.
                           nullable: true
                           properties:
                             expectedStatuses:
+                              description: 'Status codes that count as healthy, each
+                                a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - enum:
@@ -5284,6 +6285,8 @@ spec:
                               - enum:
                                 - HOST or HOST:PORT
                               - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              description: Host header. Defaults to the backend's
+                                address.
                               maxLength: 259
                               nullable: true
                               type: string
@@ -5292,6 +6295,7 @@ spec:
                               - enum:
                                 - a path that starts with /
                               - pattern: ^/[!-~]*$
+                              description: Path to request.
                               maxLength: 1024
                               type: string
                           required:
@@ -5302,43 +6306,62 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default:
+                            5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
+                          description: 'Random jitter as a percentage of the interval,
+                            to spread out checks from many sidecars. Default: 10.'
                           maximum: 100
                           minimum: 0
                           type: integer
                         mysql:
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
+                          description: 'Panic mode: if no healthy backend is left,
+                            uses backends that fail checks but accept connections.
+                            Default: true.'
                           type: boolean
                         port:
+                          description: Port to send checks to. Defaults to the backend's
+                            port.
                           maximum: 65535
                           minimum: 1
                           nullable: true
                           type: integer
                         postgres:
+                          description: Checks that a PostgreSQL server accepts sessions,
+                            and optionally its role.
                           nullable: true
                           properties:
                             database:
+                              description: Database to connect to. Defaults to the
+                                user name.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the password.
+                                    Default: password.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -5346,6 +6369,7 @@ spec:
                               - name
                               type: object
                             role:
+                              description: Logs in and requires this role.
                               enum:
                               - Primary
                               - Replica
@@ -5353,21 +6377,28 @@ spec:
                               nullable: true
                               type: string
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 128
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
+                          description: Checks that a Redis server responds, and optionally
+                            its role.
                           nullable: true
                           properties:
                             passwordSecret:
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the password.
+                                    Default: password.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -5375,6 +6406,7 @@ spec:
                               - name
                               type: object
                             role:
+                              description: Requires this role, as reported by ROLE.
                               enum:
                               - Master
                               - Replica
@@ -5382,6 +6414,7 @@ spec:
                               nullable: true
                               type: string
                             user:
+                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -5395,19 +6428,26 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
+                          description: TLS settings for the check, overriding backendTls.
                           nullable: true
                           properties:
                             caSecret:
+                              description: Secret with the CA certificates used to
+                                verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM
+                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -5415,9 +6455,12 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
+                              description: Secret of type `kubernetes.io/tls` with
+                                a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -5425,9 +6468,13 @@ spec:
                               - name
                               type: object
                             identity:
+                              description: Mutual TLS with operator-issued identities.
                               nullable: true
                               properties:
                                 accounts:
+                                  description: 'ServiceAccounts that backends may
+                                    run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults
+                                    to all accounts in the Services'' namespaces.'
                                   items:
                                     anyOf:
                                     - enum:
@@ -5441,18 +6488,27 @@ spec:
                                   type: array
                               type: object
                             insecureSkipVerify:
+                              description: 'Disables server verification, so anyone
+                                on the path can read and modify traffic. Default:
+                                false.'
                               type: boolean
                             maxVersion:
+                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
+                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
+                              description: Name to verify in the server's certificate
+                                and send as SNI. Defaults to the server's DNS name,
+                                `NAME.NAMESPACE.svc` for a Service, or the IP of a
+                                static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -5472,24 +6528,29 @@ spec:
                               has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                               ? self.insecureSkipVerify : false))'
                         udp:
+                          description: Sends a datagram and waits for a reply.
                           nullable: true
                           properties:
                             expect:
+                              description: Expected reply prefix, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
+                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
+                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
+                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -5502,6 +6563,8 @@ spec:
                               one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark
+                            a backend down. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -5543,14 +6606,15 @@ spec:
                           be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     keepAlive:
-                      description: 'TCP keepalive: detects dead peers on idle connections.
-                        See the policy reference.'
+                      description: 'TCP keepalive: detects dead peers on idle connections.'
                       properties:
                         after:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Idle time before the first probe. Default:
+                            30s.'
                           maxLength: 32
                           type: string
                         interval:
@@ -5558,9 +6622,13 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between unanswered probes. Default:
+                            5s.'
                           maxLength: 32
                           type: string
                         probes:
+                          description: 'Number of unanswered probes that close the
+                            connection. Default: 3.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -5582,20 +6650,25 @@ spec:
                       - Close
                       type: string
                     outlierDetection:
-                      description: Passive health checks. Fields as in spec.http.outlierDetection.
+                      description: Passive health checks.
                       properties:
                         baseEjectionTime:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
                         consecutiveErrors:
+                          description: 'Number of consecutive failures that eject
+                            a backend. Default: 5.'
                           maximum: 1000
                           minimum: 0
                           type: integer
                         maxEjectedPercent:
+                          description: 'Maximum percentage of a site''s usable backends
+                            that can be ejected, rounded down. Default: 50.'
                           maximum: 100
                           minimum: 0
                           type: integer
@@ -5604,6 +6677,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Maximum duration of an ejection. Default:
+                            5m.'
                           maxLength: 32
                           type: string
                       type: object
@@ -5632,11 +6707,15 @@ spec:
                       nullable: true
                       type: string
                     proxyProtocol:
-                      description: PROXY protocol settings. See the policy reference.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
+                          description: 'Requires a PROXY protocol v1 or v2 header
+                            and closes connections without one. Default: false.'
                           type: boolean
                         send:
+                          description: PROXY protocol version to send to backends,
+                            before any TLS handshake.
                           enum:
                           - V1
                           - V2
@@ -5647,10 +6726,12 @@ spec:
                     rebalance:
                       description: When a backend joins or recovers, closes excess
                         connections to other backends, longest idle first, so that
-                        clients reconnect. See the policy reference.
+                        clients reconnect.
                       nullable: true
                       properties:
                         connectionsPerSecond:
+                          description: 'Maximum connections that each sidecar closes
+                            per second. Default: 1.'
                           maximum: 1000
                           minimum: 1
                           type: integer
@@ -5659,6 +6740,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Minimum idle time before rebalancing closes
+                            a connection. Default: 5s.'
                           maxLength: 32
                           type: string
                       type: object
@@ -5667,13 +6750,16 @@ spec:
                         rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
                     routes:
                       description: Routes connections by TLS server name (SNI), without
-                        terminating TLS. See the policy reference.
+                        terminating TLS.
                       items:
                         properties:
                           backends:
+                            description: Backend sources, balanced as one set.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges
+                                    such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -5722,9 +6808,13 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved
+                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into
+                                        backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -5734,13 +6824,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -5750,6 +6843,8 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless
+                                        of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -5762,6 +6857,7 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -5770,9 +6866,13 @@ spec:
                                         - NAME alone, with the namespace in its own
                                           field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`,
+                                        without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults
+                                        to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5781,6 +6881,9 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port
+                                        (not the target port). Defaults to the Service's
+                                        only port.
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -5791,6 +6894,9 @@ spec:
                                   - name
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source,
+                                    relative to the other backends of the site. Default:
+                                    1.'
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -5804,6 +6910,7 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the route in logs and metrics.
                             maxLength: 63
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                             type: string
@@ -5812,6 +6919,8 @@ spec:
                                 a route: choose another name'
                               rule: self != 'all'
                           serverNames:
+                            description: Server names to match, such as `a.example.com`,
+                              or `*.example.com` for all subdomains.
                             items:
                               maxLength: 253
                               pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
@@ -5833,8 +6942,7 @@ spec:
                       x-kubernetes-list-type: map
                     service:
                       description: 'Intercepts traffic to a Service: its DNS names
-                        resolve to this listener, so application URLs need not change.
-                        Fields as in spec.http.service.'
+                        resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -5842,9 +6950,13 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without
+                            its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's
+                            namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5853,6 +6965,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the
+                            target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -5864,13 +6978,15 @@ spec:
                       type: object
                     sites:
                       description: Sites in failover order, instead of `backends`.
-                        See the policy reference.
                       items:
                         properties:
                           backends:
+                            description: Backend sources, balanced as one set.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges
+                                    such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -5919,9 +7035,13 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved
+                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into
+                                        backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -5931,13 +7051,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -5947,6 +7070,8 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless
+                                        of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -5959,6 +7084,7 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -5967,9 +7093,13 @@ spec:
                                         - NAME alone, with the namespace in its own
                                           field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`,
+                                        without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults
+                                        to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5978,6 +7108,9 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port
+                                        (not the target port). Defaults to the Service's
+                                        only port.
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -5988,6 +7121,9 @@ spec:
                                   - name
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source,
+                                    relative to the other backends of the site. Default:
+                                    1.'
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -6001,6 +7137,7 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the site in logs and metrics.
                             maxLength: 63
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                             type: string
@@ -6029,13 +7166,15 @@ spec:
                       nullable: true
                       type: string
                     timeouts:
-                      description: Connection timeouts. See the policy reference.
+                      description: Connection timeouts.
                       properties:
                         connect:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for connecting to a backend, including
+                            TLS. Default: 5s.'
                           maxLength: 32
                           type: string
                         idle:
@@ -6043,6 +7182,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Closes a connection with no traffic in either
+                            direction for this long. Default: 1h.'
                           maxLength: 32
                           type: string
                         user:
@@ -6050,6 +7191,9 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection
+                            if sent data is unacknowledged for this long because the
+                            peer is dead or not reading.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -6087,6 +7231,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -6095,21 +7240,27 @@ spec:
                           type: object
                         clientCa:
                           description: Requests client certificates (mutual TLS).
-                            Fields as in spec.http.tls.clientCa.
                           nullable: true
                           properties:
                             mode:
+                              description: 'Required rejects clients without a certificate;
+                                Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
+                              description: Secret with the CA certificates used to
+                                verify clients.
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM
+                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -6121,10 +7272,12 @@ spec:
                           type: object
                         identity:
                           description: Uses the sidecar's operator-issued identity
-                            as the certificate. Fields as in spec.http.tls.identity.
+                            as the certificate.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
+                                or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 anyOf:
                                 - enum:
@@ -6153,10 +7306,12 @@ spec:
                           type: string
                         selfSigned:
                           description: Uses a self-signed certificate that each sidecar
-                            generates at startup. Fields as in spec.http.tls.selfSigned.
+                            generates at startup.
                           nullable: true
                           properties:
                             hosts:
+                              description: Host names and IP addresses to include
+                                in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -6266,17 +7421,22 @@ spec:
                   properties:
                     accessLog:
                       description: Logs one line to standard output when a session
-                        ends. Fields as in spec.tcp.accessLog.
+                        ends.
                       nullable: true
                       properties:
                         errorsOnly:
+                          description: Logs only connections and sessions that ended
+                            abnormally.
                           type: boolean
                         format:
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
+                          description: 'Logs one in this many connections or sessions,
+                            chosen at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
@@ -6291,10 +7451,12 @@ spec:
                       type: string
                     backends:
                       description: Backend sources, balanced as one set. Defaults
-                        to the captured Service or host. Fields as in spec.http.backends.
+                        to the captured Service or host.
                       items:
                         properties:
                           addresses:
+                            description: Static addresses, `ip:port`, with ranges
+                              such as `10.9.0.{1...4}:9000`.
                             items:
                               maxLength: 80
                               not:
@@ -6341,9 +7503,13 @@ spec:
                             nullable: true
                             type: array
                           dns:
+                            description: The addresses of a DNS name, re-resolved
+                              when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends.
+                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -6353,13 +7519,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -6369,6 +7538,8 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless
+                                  of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -6381,6 +7552,7 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -6388,9 +7560,13 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without
+                                  its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to
+                                  the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -6399,6 +7575,9 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not
+                                  the target port). Defaults to the Service's only
+                                  port.
                                 maxLength: 63
                                 maximum: 65535
                                 minimum: 1
@@ -6409,6 +7588,9 @@ spec:
                             - name
                             type: object
                           weight:
+                            description: 'Weight of each backend from this source,
+                              relative to the other backends of the site. Default:
+                              1.'
                             maximum: 1000
                             minimum: 0
                             type: integer
@@ -6442,19 +7624,25 @@ spec:
                               tls:
                                 not: {}
                       description: 'Active health checks for each backend: a datagram,
-                        or a TCP or HTTP check on `port`. Fields as in spec.tcp.health.'
+                        or a TCP or HTTP check on `port`.'
                       nullable: true
                       properties:
                         enabled:
+                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
+                          description: 'Number of consecutive successful checks that
+                            mark a backend up. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
                         http:
+                          description: Sends an HTTP GET, often to another port.
                           nullable: true
                           properties:
                             expectedStatuses:
+                              description: 'Status codes that count as healthy, each
+                                a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - enum:
@@ -6478,6 +7666,8 @@ spec:
                               - enum:
                                 - HOST or HOST:PORT
                               - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              description: Host header. Defaults to the backend's
+                                address.
                               maxLength: 259
                               nullable: true
                               type: string
@@ -6486,6 +7676,7 @@ spec:
                               - enum:
                                 - a path that starts with /
                               - pattern: ^/[!-~]*$
+                              description: Path to request.
                               maxLength: 1024
                               type: string
                           required:
@@ -6496,43 +7687,62 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default:
+                            5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
+                          description: 'Random jitter as a percentage of the interval,
+                            to spread out checks from many sidecars. Default: 10.'
                           maximum: 100
                           minimum: 0
                           type: integer
                         mysql:
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
+                          description: 'Panic mode: if no healthy backend is left,
+                            uses backends that fail checks but accept connections.
+                            Default: true.'
                           type: boolean
                         port:
+                          description: Port to send checks to. Defaults to the backend's
+                            port.
                           maximum: 65535
                           minimum: 1
                           nullable: true
                           type: integer
                         postgres:
+                          description: Checks that a PostgreSQL server accepts sessions,
+                            and optionally its role.
                           nullable: true
                           properties:
                             database:
+                              description: Database to connect to. Defaults to the
+                                user name.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the password.
+                                    Default: password.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -6540,6 +7750,7 @@ spec:
                               - name
                               type: object
                             role:
+                              description: Logs in and requires this role.
                               enum:
                               - Primary
                               - Replica
@@ -6547,21 +7758,28 @@ spec:
                               nullable: true
                               type: string
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 128
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
+                          description: Checks that a Redis server responds, and optionally
+                            its role.
                           nullable: true
                           properties:
                             passwordSecret:
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the password.
+                                    Default: password.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -6569,6 +7787,7 @@ spec:
                               - name
                               type: object
                             role:
+                              description: Requires this role, as reported by ROLE.
                               enum:
                               - Master
                               - Replica
@@ -6576,6 +7795,7 @@ spec:
                               nullable: true
                               type: string
                             user:
+                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -6589,19 +7809,26 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
+                          description: TLS settings for the check, overriding backendTls.
                           nullable: true
                           properties:
                             caSecret:
+                              description: Secret with the CA certificates used to
+                                verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM
+                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -6609,9 +7836,12 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
+                              description: Secret of type `kubernetes.io/tls` with
+                                a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -6619,9 +7849,13 @@ spec:
                               - name
                               type: object
                             identity:
+                              description: Mutual TLS with operator-issued identities.
                               nullable: true
                               properties:
                                 accounts:
+                                  description: 'ServiceAccounts that backends may
+                                    run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults
+                                    to all accounts in the Services'' namespaces.'
                                   items:
                                     anyOf:
                                     - enum:
@@ -6635,18 +7869,27 @@ spec:
                                   type: array
                               type: object
                             insecureSkipVerify:
+                              description: 'Disables server verification, so anyone
+                                on the path can read and modify traffic. Default:
+                                false.'
                               type: boolean
                             maxVersion:
+                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
+                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
+                              description: Name to verify in the server's certificate
+                                and send as SNI. Defaults to the server's DNS name,
+                                `NAME.NAMESPACE.svc` for a Service, or the IP of a
+                                static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -6666,24 +7909,29 @@ spec:
                               has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                               ? self.insecureSkipVerify : false))'
                         udp:
+                          description: Sends a datagram and waits for a reply.
                           nullable: true
                           properties:
                             expect:
+                              description: Expected reply prefix, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
+                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
+                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
+                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -6696,6 +7944,8 @@ spec:
                               one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark
+                            a backend down. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -6753,8 +8003,7 @@ spec:
                       type: integer
                     service:
                       description: 'Intercepts traffic to a Service: its DNS names
-                        resolve to this listener, so application URLs need not change.
-                        Fields as in spec.http.service.'
+                        resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -6762,9 +8011,13 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without
+                            its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's
+                            namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -6773,6 +8026,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the
+                            target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -6796,13 +8051,15 @@ spec:
                         rule: self.matches('[1-9]')
                     sites:
                       description: Sites in failover order, instead of `backends`.
-                        Fields as in spec.tcp.sites.
                       items:
                         properties:
                           backends:
+                            description: Backend sources, balanced as one set.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges
+                                    such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -6851,9 +8108,13 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved
+                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into
+                                        backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -6863,13 +8124,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -6879,6 +8143,8 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless
+                                        of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -6891,6 +8157,7 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -6899,9 +8166,13 @@ spec:
                                         - NAME alone, with the namespace in its own
                                           field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`,
+                                        without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults
+                                        to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -6910,6 +8181,9 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port
+                                        (not the target port). Defaults to the Service's
+                                        only port.
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -6920,6 +8194,9 @@ spec:
                                   - name
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source,
+                                    relative to the other backends of the site. Default:
+                                    1.'
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -6933,6 +8210,7 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the site in logs and metrics.
                             maxLength: 63
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                             type: string
@@ -7091,6 +8369,16 @@ spec:
             - message: 'mesh needs a native sidecar, which starts before the application:
                 set injection.mode to Auto or Native'
               rule: '!has(self.mesh) || self.injection.mode != ''Container'''
+            - message: s3 adds a listener named s3 on port 15469, so other listeners
+                must not use that name or port
+              rule: '!has(self.s3) || !has(self.http) || self.http.all(l, l.name !=
+                ''s3'' && (!has(l.port) || l.port != 15469))'
+            - message: s3.cache.name must equal kv.name and the names of other cache
+                groups, which find their peers under one name
+              rule: '!has(self.s3) || !has(self.s3.cache) || [self.s3.cache].all(c,
+                !has(c.group) || !has(c.name) || (has(self.kv) ? has(self.kv.name)
+                && self.kv.name == c.name : !has(self.http) || self.http.all(b, !has(b.cache)
+                || !has(b.cache.group) || !has(b.cache.name) || b.cache.name == c.name)))'
           status:
             description: The most recently observed status of the policy.
             nullable: true
@@ -7098,22 +8386,32 @@ spec:
               conditions:
                 default: []
                 description: Accepted, ResolvedRefs, Programmed and Ready are always
-                  present. See the policy reference.
+                  present.
                 items:
                   properties:
                     lastTransitionTime:
+                      description: lastTransitionTime is the last time the condition
+                        transitioned from one status to another.
                       format: date-time
                       type: string
                     message:
+                      description: message is a human readable message indicating
+                        details about the transition.
                       type: string
                     observedGeneration:
+                      description: observedGeneration represents the .metadata.generation
+                        that the condition was set based upon.
                       format: int64
                       type: integer
                     reason:
+                      description: reason contains a programmatic identifier indicating
+                        the reason for the condition's last transition.
                       type: string
                     status:
+                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -7176,18 +8474,22 @@ spec:
                     type: integer
                 type: object
               replacements:
-                description: Pods that are being replaced or cannot be replaced. See
-                  the policy reference.
+                description: Pods that are being replaced or cannot be replaced.
                 items:
                   properties:
                     controller:
+                      description: Reference to the controller, used to read its desired
+                        replica count.
                       nullable: true
                       properties:
                         apiVersion:
+                          description: API version of the object.
                           type: string
                         kind:
+                          description: Kind of the object.
                           type: string
                         name:
+                          description: Name of the object.
                           type: string
                       required:
                       - apiVersion
@@ -7195,31 +8497,45 @@ spec:
                       - name
                       type: object
                     different:
+                      description: Number of the owning controller's pods that did
+                        not match the policy.
                       minimum: 0
                       type: integer
                     generation:
+                      description: Generation of the policy.
                       format: int64
                       type: integer
                     message:
+                      description: The problem and a suggested fix.
                       nullable: true
                       type: string
                     namespace:
+                      description: Namespace of the pod.
                       type: string
                     owner:
+                      description: UID of the controller that replaces the pod.
                       type: string
                     pod:
+                      description: Name of the pod.
                       type: string
                     pods:
+                      description: Number of pods that the owning controller had.
                       minimum: 0
                       type: integer
                     revision:
+                      description: Revision of the controller's pod template, if its
+                        pods have one.
                       type: string
                     shape:
+                      description: Hash of the sidecar template expected in new pods.
                       type: string
                     since:
+                      description: When this state was entered.
                       format: date-time
                       type: string
                     state:
+                      description: 'Evicting: the pod was evicted, and further evictions
+                        wait until its replacement is ready.'
                       enum:
                       - Unchanged
                       - Bare
@@ -7229,6 +8545,7 @@ spec:
                       - Evicting
                       type: string
                     uid:
+                      description: UID of the pod.
                       type: string
                   required:
                   - different
@@ -7250,21 +8567,25 @@ spec:
                 x-kubernetes-list-type: map
               rollout:
                 description: Status of the image rollout, if injection.rollout is
-                  set. See the policy reference.
+                  set.
                 nullable: true
                 properties:
                   completedSince:
+                    description: Start time of a canary sidecar whose pod has completed.
                     format: date-time
                     nullable: true
                     type: string
                   failed:
+                    description: The pod whose sidecar failed, and the reason.
                     nullable: true
                     type: string
                   nextImage:
+                    description: Image being rolled out, or whose rollout was halted.
                     nullable: true
                     type: string
                   phase:
                     default: Stable
+                    description: 'Stable: no rollout is in progress.'
                     enum:
                     - Stable
                     - Canary
@@ -7272,11 +8593,13 @@ spec:
                     - Halted
                     type: string
                   since:
+                    description: Start time of a running canary sidecar.
                     format: date-time
                     nullable: true
                     type: string
                   stableImage:
                     default: ""
+                    description: Image for all new pods other than canaries.
                     type: string
                 type: object
             type: object
@@ -7397,10 +8720,12 @@ spec:
                     properties:
                       key:
                         default: ca.crt
+                        description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                         type: string
                       name:
+                        description: Name of the Secret.
                         maxLength: 253
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
@@ -7493,26 +8818,33 @@ spec:
                           properties:
                             rateLimits:
                               not: {}
-                    description: Defaults for unset fields of HTTP listeners. Fields
-                      as in spec.http.
+                    description: Defaults for unset fields of HTTP listeners.
                     properties:
                       accessLog:
+                        description: Logs one line per request to standard output.
                         nullable: true
                         properties:
                           errorsOnly:
+                            description: 'Logs only failures: a status of 400 or above,
+                              a missing or truncated response, or a failed check.'
                             type: boolean
                           format:
+                            description: 'Log format. Default: Json.'
                             enum:
                             - Json
                             - Text
                             type: string
                           of:
+                            description: 'Events to log: requests, health checks or
+                              both. Defaults to `Requests`.'
                             enum:
                             - Requests
                             - Checks
                             - All
                             type: string
                           redact:
+                            description: Additional query parameters to redact, matched
+                              case-insensitively.
                             items:
                               maxLength: 64
                               minLength: 1
@@ -7520,10 +8852,15 @@ spec:
                             maxItems: 16
                             type: array
                           sampleOneIn:
+                            description: 'Logs one in this many requests, chosen at
+                              random. Default: 1.'
                             maximum: 1000000
                             minimum: 1
                             type: integer
                           statuses:
+                            description: Logs only requests whose status matches one
+                              of these codes or ranges, such as `500-599`. Defaults
+                              to all requests.
                             items:
                               anyOf:
                               - enum:
@@ -7543,18 +8880,26 @@ spec:
                                 < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                         type: object
                       backendLimits:
+                        description: Concurrency limits per backend, for this sidecar.
                         properties:
                           maxConnections:
+                            description: Maximum open connections per backend, including
+                              idle ones. Defaults to unlimited.
                             maximum: 1000000
                             minimum: 1
                             nullable: true
                             type: integer
                           maxPending:
+                            description: Per-backend limit on connections being established,
+                              and on requests waiting for those connections. Defaults
+                              to unlimited.
                             maximum: 1000000
                             minimum: 1
                             nullable: true
                             type: integer
                           maxRequests:
+                            description: Maximum in-flight requests per backend. Defaults
+                              to unlimited.
                             maximum: 1000000
                             minimum: 1
                             nullable: true
@@ -7566,25 +8911,34 @@ spec:
                           - 512Ki, 10Mi, 1.5Gi...
                         - multipleOf: 1
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                        description: Maximum request body size, such as `10Mi`; 0
+                          allows no body. Defaults to unlimited.
                         maxLength: 24
                         maximum: 999999999
                         minimum: 0
                         nullable: true
                         x-kubernetes-int-or-string: true
                       rateLimits:
+                        description: Request rate limits.
                         items:
                           properties:
                             burst:
+                              description: Maximum burst of requests after an idle
+                                period. Defaults to the value of `requests`.
                               maximum: 100000
                               minimum: 1
                               nullable: true
                               type: integer
                             header:
+                              description: Header that groups requests when `scope`
+                                is `Header`, such as `X-Tenant`.
                               maxLength: 128
                               nullable: true
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             name:
+                              description: Name of the limit in responses, metrics
+                                and errors.
                               maxLength: 63
                               minLength: 1
                               type: string
@@ -7593,13 +8947,18 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Period that `requests` applies to. Default:
+                                1s.'
                               maxLength: 32
                               type: string
                             requests:
+                              description: Number of requests allowed per period (see
+                                `per`).
                               maximum: 1000000
                               minimum: 1
                               type: integer
                             scope:
+                              description: 'How requests are grouped. Default: Listener.'
                               enum:
                               - Listener
                               - Client
@@ -7629,12 +8988,18 @@ spec:
                         - name
                         x-kubernetes-list-type: map
                       tracing:
+                        description: Traces each request using W3C Trace Context.
                         nullable: true
                         properties:
                           export:
+                            description: Sends a span for each sampled request to
+                              an OpenTelemetry collector.
                             nullable: true
                             properties:
                               headersSecret:
+                                description: 'Secret with headers for the collector,
+                                  such as an API key, one `Name: value` per line.
+                                  See the policy reference.'
                                 nullable: true
                                 properties:
                                   key:
@@ -7649,13 +9014,21 @@ spec:
                                 - name
                                 type: object
                               serviceName:
+                                description: 'Value of `service.name` in spans. Default:
+                                  sidecar.'
                                 maxLength: 255
                                 minLength: 1
                                 type: string
                               tls:
+                                description: TLS settings for an HTTPS URL. Defaults
+                                  to the system trust store (the Mozilla root CAs
+                                  in the sidecar image).
                                 nullable: true
                                 properties:
                                   caSecret:
+                                    description: Secret with the CA certificates used
+                                      to verify the server. Defaults to the Mozilla
+                                      root CAs. See the policy reference.
                                     nullable: true
                                     properties:
                                       key:
@@ -7670,6 +9043,9 @@ spec:
                                     - name
                                     type: object
                                   clientCertificateSecret:
+                                    description: Secret of type `kubernetes.io/tls`
+                                      with a client certificate, for servers that
+                                      require one. See the policy reference.
                                     nullable: true
                                     properties:
                                       name:
@@ -7680,6 +9056,8 @@ spec:
                                     - name
                                     type: object
                                   identity:
+                                    description: Mutual TLS with operator-issued identities.
+                                      See the policy reference.
                                     nullable: true
                                     properties:
                                       accounts:
@@ -7696,18 +9074,29 @@ spec:
                                         type: array
                                     type: object
                                   insecureSkipVerify:
+                                    description: 'Disables server verification, so
+                                      anyone on the path can read and modify traffic.
+                                      Default: false.'
                                     type: boolean
                                   maxVersion:
+                                    description: Maximum TLS version. Defaults to
+                                      `TLSv1.3`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   minVersion:
+                                    description: Minimum TLS version. Defaults to
+                                      `TLSv1.2`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   serverName:
+                                    description: Name to verify in the server's certificate
+                                      and send as SNI. Defaults to the server's DNS
+                                      name, `NAME.NAMESPACE.svc` for a Service, or
+                                      the IP of a static address.
                                     maxLength: 253
                                     nullable: true
                                     pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -7732,6 +9121,8 @@ spec:
                                 - enum:
                                   - http(s)://HOST[:PORT][/PATH]
                                 - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                description: URL of the collector's traces endpoint,
+                                  such as `http://collector.observability:4318/v1/traces`.
                                 maxLength: 2048
                                 type: string
                             required:
@@ -7744,6 +9135,8 @@ spec:
                                 and TCP listeners: remove it'
                               rule: '!has(self.tls) || !has(self.tls.identity)'
                           sampleOneIn:
+                            description: 'Samples one in this many new traces, chosen
+                              at random. Default: 1.'
                             maximum: 1000000
                             minimum: 1
                             type: integer
@@ -7756,10 +9149,12 @@ spec:
                 nullable: true
                 properties:
                   items:
-                    description: The files to manage. See the policy reference.
+                    description: The files to manage.
                     items:
                       properties:
                         check:
+                          description: Format to validate the content against. Defaults
+                            to no validation.
                           enum:
                           - Json
                           - Yaml
@@ -7768,13 +9163,16 @@ spec:
                           nullable: true
                           type: string
                         configMap:
+                          description: Key of a ConfigMap in the policy's namespace.
                           nullable: true
                           properties:
                             key:
+                              description: Key that holds the content.
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -7783,6 +9181,7 @@ spec:
                           - name
                           type: object
                         key:
+                          description: Key in the key-value store that holds the content.
                           maxLength: 1024
                           minLength: 1
                           nullable: true
@@ -7793,6 +9192,7 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: 'Maximum content size. Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -7803,38 +9203,51 @@ spec:
                           - enum:
                             - '''0400'' to ''0777'', in quotes'
                           - pattern: ^0[4-7][0-7]{2}$
+                          description: File permissions, as a quoted string. Defaults
+                            to `"0644"`.
                           maxLength: 4
                           nullable: true
                           type: string
                         path:
+                          description: Path of the file, relative to `mountPath` in
+                            a policy or `directory` in a configuration file.
                           maxLength: 200
                           pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
                           type: string
                         reload:
+                          description: 'How to notify the application when the file
+                            changes: by HTTP request or signal.'
                           nullable: true
                           properties:
                             method:
+                              description: 'HTTP method of the request. Default: POST.'
                               enum:
                               - POST
                               - PUT
                               - GET
                               type: string
                             path:
+                              description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               nullable: true
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
+                              description: Port on 127.0.0.1 to send the reload request
+                                to.
                               maximum: 65535
                               minimum: 1
                               nullable: true
                               type: integer
                             process:
+                              description: Name of the process to signal, such as
+                                `nginx`.
                               maxLength: 255
                               minLength: 1
                               nullable: true
                               type: string
                             signal:
+                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -7847,6 +9260,8 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Timeout for the request, at least 1s. Defaults
+                                to `30s`.
                               maxLength: 32
                               nullable: true
                               type: string
@@ -7857,13 +9272,16 @@ spec:
                             rule: has(self.port) != has(self.signal) && has(self.port)
                               == has(self.path) && has(self.signal) == has(self.process)
                         secret:
+                          description: Key of a Secret in the policy's namespace.
                           nullable: true
                           properties:
                             key:
+                              description: Key that holds the content.
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -7872,6 +9290,8 @@ spec:
                           - name
                           type: object
                         template:
+                          description: Template that combines values from keys, ConfigMaps
+                            and Secrets.
                           nullable: true
                           properties:
                             quietPeriod:
@@ -7879,24 +9299,33 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Delays an update until no value has changed
+                                for this long, so that related changes take effect
+                                together.
                               maxLength: 32
                               nullable: true
                               type: string
                             text:
+                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
+                              description: Template variables.
                               items:
                                 properties:
                                   configMap:
+                                    description: Key of a ConfigMap in the policy's
+                                      namespace.
                                     nullable: true
                                     properties:
                                       key:
+                                        description: Key that holds the content.
                                         maxLength: 253
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
+                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                         type: string
@@ -7905,31 +9334,40 @@ spec:
                                     - name
                                     type: object
                                   default:
+                                    description: Value to use while the source does
+                                      not exist.
                                     maxLength: 65536
                                     nullable: true
                                     type: string
                                   key:
+                                    description: Key in the key-value store that holds
+                                      the value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   name:
+                                    description: Variable name in the template.
                                     maxLength: 63
                                     pattern: ^[A-Za-z_][A-Za-z0-9_]*$
                                     type: string
                                   prefix:
+                                    description: Key prefix in the key-value store.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   secret:
+                                    description: Key of a Secret in the policy's namespace.
                                     nullable: true
                                     properties:
                                       key:
+                                        description: Key that holds the content.
                                         maxLength: 253
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
+                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                         type: string
@@ -8067,24 +9505,30 @@ spec:
                             not: {}
                   properties:
                     accessLog:
-                      description: Logs one line per request to standard output. See
-                        the policy reference.
+                      description: Logs one line per request to standard output.
                       nullable: true
                       properties:
                         errorsOnly:
+                          description: 'Logs only failures: a status of 400 or above,
+                            a missing or truncated response, or a failed check.'
                           type: boolean
                         format:
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         of:
+                          description: 'Events to log: requests, health checks or
+                            both. Defaults to `Requests`.'
                           enum:
                           - Requests
                           - Checks
                           - All
                           type: string
                         redact:
+                          description: Additional query parameters to redact, matched
+                            case-insensitively.
                           items:
                             maxLength: 64
                             minLength: 1
@@ -8092,10 +9536,15 @@ spec:
                           maxItems: 16
                           type: array
                         sampleOneIn:
+                          description: 'Logs one in this many requests, chosen at
+                            random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
                         statuses:
+                          description: Logs only requests whose status matches one
+                            of these codes or ranges, such as `500-599`. Defaults
+                            to all requests.
                           items:
                             anyOf:
                             - enum:
@@ -8138,7 +9587,7 @@ spec:
                       properties:
                         allow:
                           description: Authorization rules. Defaults to all authenticated
-                            clients. See the policy reference.
+                            clients.
                           items:
                             allOf:
                             - anyOf:
@@ -8161,13 +9610,17 @@ spec:
                                       not: {}
                             properties:
                               claims:
+                                description: Claims that must all match.
                                 items:
                                   properties:
                                     claim:
+                                      description: Claim name, such as `groups`.
                                       maxLength: 256
                                       minLength: 1
                                       type: string
                                     values:
+                                      description: The claim must equal one of these
+                                        values, or be a list that contains one.
                                       items:
                                         maxLength: 512
                                         minLength: 1
@@ -8183,6 +9636,10 @@ spec:
                                 nullable: true
                                 type: array
                               names:
+                                description: 'Client names to allow: API key or Basic
+                                  user names, token subjects (`sub`), or certificate
+                                  common names, DNS names, URIs and email addresses.
+                                  Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
@@ -8200,20 +9657,26 @@ spec:
                           type: array
                         apiKeys:
                           description: Authenticates clients by an API key in a header.
-                            See the policy reference.
                           nullable: true
                           properties:
                             header:
+                              description: 'Header that carries the API key. Default:
+                                X-Api-Key.'
                               maxLength: 128
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             secret:
+                              description: 'Secret with one client per line: a name,
+                                a space, and an API key of at least 16 characters.'
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the API
+                                    keys. Default: keys.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -8225,16 +9688,21 @@ spec:
                           type: object
                         basic:
                           description: Authenticates clients by HTTP Basic authentication.
-                            See the policy reference.
                           nullable: true
                           properties:
                             secret:
+                              description: 'Secret in `htpasswd -B` format, with one
+                                user per line: a name, a colon, and a bcrypt password
+                                hash.'
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the htpasswd
+                                    data. Default: auth.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -8251,10 +9719,12 @@ spec:
                           type: boolean
                         external:
                           description: Sends requests that no other method authenticated
-                            to an external service. See the policy reference.
+                            to an external service.
                           nullable: true
                           properties:
                             responseHeaders:
+                              description: Response headers to copy from the service
+                                to the backend request.
                               items:
                                 maxLength: 128
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -8266,19 +9736,30 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Timeout for the service''s response, at
+                                most 1m. Default: 5s.'
                               maxLength: 32
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS URL. Defaults
+                                to the system trust store (the Mozilla root CAs in
+                                the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used
+                                    to verify the server. Defaults to the Mozilla
+                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the
+                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -8286,9 +9767,13 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls`
+                                    with a client certificate, for servers that require
+                                    one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -8296,9 +9781,14 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends
+                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
+                                        Defaults to all accounts in the Services''
+                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -8312,18 +9802,27 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone
+                                    on the path can read and modify traffic. Default:
+                                    false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate
+                                    and send as SNI. Defaults to the server's DNS
+                                    name, `NAME.NAMESPACE.svc` for a Service, or the
+                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -8347,6 +9846,7 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL of the service.
                               maxLength: 2048
                               type: string
                           required:
@@ -8395,14 +9895,15 @@ spec:
                               type: array
                             claimHeaders:
                               description: Claims to forward to the backend as headers.
-                                See the policy reference.
                               items:
                                 properties:
                                   claim:
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
+                                    description: Name of the header.
                                     maxLength: 128
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                     type: string
@@ -8428,24 +9929,29 @@ spec:
                               minLength: 1
                               type: string
                             jwks:
-                              description: The issuer's signing keys. See the policy
-                                reference.
+                              description: The issuer's signing keys.
                               properties:
                                 refresh:
                                   anyOf:
                                   - enum:
                                     - 1500ms, 5s, 1h30m...
                                   - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                  description: 'Interval between fetches of `url`,
+                                    from 10s to 24h. Default: 5m.'
                                   maxLength: 32
                                   type: string
                                 secret:
+                                  description: Secret with the key set.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the
+                                        JSON key set. Default: jwks.json.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -8453,16 +9959,25 @@ spec:
                                   - name
                                   type: object
                                 tls:
+                                  description: TLS settings for an HTTPS URL. Defaults
+                                    to the system trust store (the Mozilla root CAs
+                                    in the sidecar image).
                                   nullable: true
                                   properties:
                                     caSecret:
+                                      description: Secret with the CA certificates
+                                        used to verify the server. Defaults to the
+                                        Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
+                                          description: 'Key in the Secret that holds
+                                            the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
                                           pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                           type: string
                                         name:
+                                          description: Name of the Secret.
                                           maxLength: 253
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                           type: string
@@ -8470,9 +9985,13 @@ spec:
                                       - name
                                       type: object
                                     clientCertificateSecret:
+                                      description: Secret of type `kubernetes.io/tls`
+                                        with a client certificate, for servers that
+                                        require one.
                                       nullable: true
                                       properties:
                                         name:
+                                          description: Name of the Secret.
                                           maxLength: 253
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                           type: string
@@ -8480,9 +9999,15 @@ spec:
                                       - name
                                       type: object
                                     identity:
+                                      description: Mutual TLS with operator-issued
+                                        identities.
                                       nullable: true
                                       properties:
                                         accounts:
+                                          description: 'ServiceAccounts that backends
+                                            may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
+                                            Defaults to all accounts in the Services''
+                                            namespaces.'
                                           items:
                                             anyOf:
                                             - enum:
@@ -8496,18 +10021,29 @@ spec:
                                           type: array
                                       type: object
                                     insecureSkipVerify:
+                                      description: 'Disables server verification,
+                                        so anyone on the path can read and modify
+                                        traffic. Default: false.'
                                       type: boolean
                                     maxVersion:
+                                      description: Maximum TLS version. Defaults to
+                                        `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
+                                      description: Minimum TLS version. Defaults to
+                                        `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
+                                      description: Name to verify in the server's
+                                        certificate and send as SNI. Defaults to the
+                                        server's DNS name, `NAME.NAMESPACE.svc` for
+                                        a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -8532,6 +10068,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: URL of the key set.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -8567,10 +10104,12 @@ spec:
                               <= duration(''10m'')'
                         oidc:
                           description: Authenticates users by OpenID Connect browser
-                            login. See the policy reference.
+                            login.
                           nullable: true
                           properties:
                             apiRoutes:
+                              description: Path prefixes, such as `/api`, where even
+                                a page navigation gets 401 instead of a login.
                               items:
                                 anyOf:
                                 - enum:
@@ -8581,13 +10120,18 @@ spec:
                               maxItems: 32
                               type: array
                             authorizationParameters:
+                              description: Additional parameters of the authorization
+                                request, such as `prompt` or `audience`.
                               items:
                                 properties:
                                   name:
+                                    description: Name of the parameter.
                                     maxLength: 64
                                     minLength: 1
                                     type: string
                                   value:
+                                    description: Value of the parameter, without URL
+                                      encoding.
                                     maxLength: 1024
                                     type: string
                                 required:
@@ -8597,9 +10141,14 @@ spec:
                               maxItems: 16
                               type: array
                             bearerTokens:
+                              description: Accepts a JWT in Authorization in place
+                                of a session, with the same identity headers and `allow`
+                                rules.
                               nullable: true
                               properties:
                                 audiences:
+                                  description: Audiences to accept in the issuer's
+                                    tokens, in addition to the client ID.
                                   items:
                                     maxLength: 256
                                     minLength: 1
@@ -8607,9 +10156,12 @@ spec:
                                   maxItems: 16
                                   type: array
                                 extraIssuers:
+                                  description: Other issuers whose tokens are accepted.
                                   items:
                                     properties:
                                       audience:
+                                        description: Audience that the issuer's tokens
+                                          must have.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -8618,6 +10170,7 @@ spec:
                                         - enum:
                                           - http(s)://HOST[:PORT][/PATH]
                                         - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                        description: Issuer URL.
                                         maxLength: 2048
                                         type: string
                                     required:
@@ -8628,13 +10181,18 @@ spec:
                                   type: array
                               type: object
                             claimHeaders:
+                              description: Claims to forward to the backend as headers,
+                                in addition to X-Forwarded-User (the `sub` claim),
+                                -Email, -Groups and -Preferred-Username.
                               items:
                                 properties:
                                   claim:
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
+                                    description: Name of the header.
                                     maxLength: 128
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                     type: string
@@ -8645,8 +10203,11 @@ spec:
                               maxItems: 16
                               type: array
                             clientSecret:
+                              description: Secret with the keys `client-id`, `client-secret`
+                                and `cookie-secret`.
                               properties:
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -8654,22 +10215,32 @@ spec:
                               - name
                               type: object
                             cookieDomain:
+                              description: Domain whose hosts share the session, such
+                                as example.com. Defaults to the host where the user
+                                logged in.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                               type: string
                             emailClaim:
+                              description: Claim that holds the user's email address.
+                                Defaults to `email`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             endpoints:
+                              description: Overrides the discovered endpoints, for
+                                an issuer that browsers and pods reach at different
+                                addresses.
                               properties:
                                 authorization:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Authorization endpoint, which browsers
+                                    open to log in.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -8678,6 +10249,8 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Logout endpoint, which browsers open
+                                    to sign out.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -8686,6 +10259,8 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Key set for verifying tokens, which
+                                    the sidecar fetches.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -8694,6 +10269,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -8702,15 +10278,23 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: UserInfo endpoint, which the sidecar
+                                    calls for claims that the ID token lacks.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
                               type: object
                             forwardAccessToken:
+                              description: Forwards the access token to the backend
+                                in X-Forwarded-Access-Token.
                               type: boolean
                             forwardIdToken:
+                              description: Forwards the ID token to the backend as
+                                a `Bearer` token in Authorization.
                               type: boolean
                             groupsClaim:
+                              description: Claim that holds the user's groups. Defaults
+                                to `groups`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
@@ -8720,15 +10304,21 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: Issuer URL, exactly as the issuer reports
+                                it.
                               maxLength: 2048
                               type: string
                             pathPrefix:
+                              description: Path under which the listener serves the
+                                login endpoints. Defaults to `/oauth2`.
                               maxLength: 128
                               minLength: 2
                               nullable: true
                               pattern: ^(/[A-Za-z0-9._~-]+)+$
                               type: string
                             redirectHosts:
+                              description: Additional hosts allowed as redirect targets
+                                after login or sign-out.
                               items:
                                 maxLength: 253
                                 pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
@@ -8740,6 +10330,9 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL that the issuer redirects to after
+                                login. Defaults to `/oauth2/callback` on the request's
+                                host.
                               maxLength: 2048
                               nullable: true
                               type: string
@@ -8748,10 +10341,14 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Interval at which the session and its claims
+                                are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
                               nullable: true
                               type: string
                             scopes:
+                              description: Scopes to request. Defaults to `[openid,
+                                email, profile]`.
                               items:
                                 maxLength: 128
                                 pattern: ^[^\x00-\x1F\x7F]+$
@@ -8763,19 +10360,30 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Time after which a user must log in again,
+                                from 1m to 8760h. Default: 168h.'
                               maxLength: 32
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS issuer. Defaults
+                                to the system trust store (the Mozilla root CAs in
+                                the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used
+                                    to verify the server. Defaults to the Mozilla
+                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the
+                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -8783,9 +10391,13 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls`
+                                    with a client certificate, for servers that require
+                                    one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -8793,9 +10405,14 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends
+                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
+                                        Defaults to all accounts in the Services''
+                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -8809,18 +10426,27 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone
+                                    on the path can read and modify traffic. Default:
+                                    false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate
+                                    and send as SNI. Defaults to the server's DNS
+                                    name, `NAME.NAMESPACE.svc` for a Service, or the
+                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -8862,7 +10488,6 @@ spec:
                               duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
                         public:
                           description: Requests that match any entry skip authentication.
-                            See the policy reference.
                           items:
                             allOf:
                             - anyOf:
@@ -8885,6 +10510,8 @@ spec:
                                       not: {}
                             properties:
                               method:
+                                description: Method to match, in uppercase. Defaults
+                                  to any method.
                                 enum:
                                 - GET
                                 - HEAD
@@ -8909,15 +10536,21 @@ spec:
                                       properties:
                                         value:
                                           not: {}
+                                description: Path to match, without the query. Defaults
+                                  to any path.
                                 nullable: true
                                 properties:
                                   type:
+                                    description: How to compare the path. Defaults
+                                      to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
+                                    description: Path or regular expression to match.
+                                      Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
                                     nullable: true
@@ -8993,10 +10626,11 @@ spec:
                       type: object
                     backends:
                       description: Sources of backends, short for one site named `main`.
-                        See the policy reference.
                       items:
                         properties:
                           addresses:
+                            description: Static addresses, `ip:port`, with ranges
+                              such as `10.9.0.{1...4}:9000`.
                             items:
                               anyOf:
                               - enum:
@@ -9013,9 +10647,13 @@ spec:
                             nullable: true
                             type: array
                           dns:
+                            description: The addresses of a DNS name, re-resolved
+                              when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends.
+                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -9025,13 +10663,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -9041,6 +10682,8 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless
+                                  of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -9053,6 +10696,7 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -9060,9 +10704,13 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without
+                                  its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to
+                                  the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -9071,6 +10719,9 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not
+                                  the target port). Defaults to the Service's only
+                                  port.
                                 maxLength: 63
                                 maximum: 65535
                                 minimum: 1
@@ -9082,6 +10733,9 @@ spec:
                             - namespace
                             type: object
                           weight:
+                            description: 'Weight of each backend from this source,
+                              relative to the other backends of the site. Default:
+                              1.'
                             maximum: 1000
                             minimum: 0
                             type: integer
@@ -9115,27 +10769,34 @@ spec:
                               immutable:
                                 not: {}
                       description: Caches responses on local disk, in a nearby S3
-                        bucket, or both. See the policy reference.
+                        bucket, or both.
                       nullable: true
                       properties:
                         addressing:
+                          description: Bucket addressing style. Defaults to `Path`.
                           enum:
                           - Path
                           - VirtualHost
                           type: string
                         bucket:
+                          description: Name of an existing bucket in the store.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9][-.a-z0-9]{1,61}[a-z0-9]$
                           type: string
                         caSecret:
+                          description: Secret with the CA certificates used to verify
+                            the store. Defaults to the Mozilla root CAs.
                           nullable: true
                           properties:
                             key:
+                              description: 'Key in the Secret that holds the PEM certificates.
+                                Default: ca.crt.'
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -9148,15 +10809,19 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: Maximum total size of responses in the bucket;
+                            for the disk, use `local.capacity`. Defaults to `100Gi`.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         credentialsSecret:
+                          description: Secret with the bucket's credentials.
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -9168,18 +10833,28 @@ spec:
                           - enum:
                             - http(s)://HOST[:PORT][/PATH]
                           - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                          description: URL of an S3-compatible store for a cache that
+                            pods share, such as `http://minio-cache.storage:9000`.
                           maxLength: 2048
                           nullable: true
                           type: string
                         fill:
+                          description: Fetches only the missing parts of a signed
+                            range, with a key of the sidecar's own.
                           nullable: true
                           properties:
                             awsSigv4:
+                              description: The key that signs those requests.
                               properties:
                                 credentialsSecret:
+                                  description: Secret with the signing credentials
+                                    in the keys `accessKey` and `secretKey`. Defaults
+                                    to the policy's `awsCredentials` or the pod's
+                                    cloud identity.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -9187,6 +10862,7 @@ spec:
                                   - name
                                   type: object
                                 region:
+                                  description: Signing region of the backends.
                                   maxLength: 64
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                   type: string
@@ -9202,35 +10878,53 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: 'Memory for responses being written to the
+                            disk, and again for those being written to the bucket.
+                            Default: 32Mi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         group:
+                          description: Pools the disks of the pods that have the same
+                            cache name and ServiceAccount.
                           nullable: true
                           properties:
                             members:
+                              description: Makes the pods readers of another policy's
+                                group, which outlives them.
                               nullable: true
                               properties:
                                 account:
+                                  description: The ServiceAccount that a member must
+                                    have. Defaults to the one in the same namespace
+                                    whose name is `policy`.
                                   maxLength: 317
+                                  nullable: true
                                   pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                   type: string
                                 policy:
+                                  description: The members' `cache.name`, which defaults
+                                    to the name of their SidecarPolicy in the same
+                                    namespace.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
                               required:
-                              - account
                               - policy
                               type: object
                             port:
+                              description: Port on the pod's IP for the other members.
+                                Defaults to 15474, plus one for each earlier listener
+                                that has a group.
                               maximum: 65535
                               minimum: 1
                               nullable: true
                               type: integer
                             readers:
+                              description: ServiceAccounts besides the members' own
+                                that may read through the group.
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -9239,6 +10933,8 @@ spec:
                               type: array
                           type: object
                         immutable:
+                          description: Limits `revalidateAfter` to the paths of objects
+                            that never change, such as `*.parquet` or `/models/*`.
                           items:
                             maxLength: 1024
                             pattern: ^[/*][^?#\s]*$
@@ -9248,11 +10944,15 @@ spec:
                           nullable: true
                           type: array
                         kmsObjects:
+                          description: How to handle KMS-encrypted objects. Defaults
+                            to `Bypass`.
                           enum:
                           - Bypass
                           - Allow
                           type: string
                         local:
+                          description: The cache on local disk, whose files are not
+                            encrypted.
                           nullable: true
                           properties:
                             capacity:
@@ -9261,12 +10961,15 @@ spec:
                                 - 512Ki, 10Mi, 1.5Gi...
                               - multipleOf: 1
                                 pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              description: 'Maximum disk space, at least 1Mi. Default:
+                                1Gi.'
                               maxLength: 24
                               maximum: 999999999
                               minimum: 0
                               nullable: true
                               x-kubernetes-int-or-string: true
                             directory:
+                              description: Directory for the cache's files.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
@@ -9278,6 +10981,8 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: 'Maximum size of a response in the bucket.
+                            Default: 4Gi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -9289,17 +10994,24 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: 'Minimum size of a response in the bucket.
+                            Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         name:
+                          description: Name of the cache's group, and of its data
+                            on disk and in the bucket. Defaults to `kv.name`, or else
+                            the policy's name.
                           maxLength: 55
                           nullable: true
                           pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                           type: string
                         publicPrefixes:
+                          description: Path prefixes, `/PATH` or `HOST/PATH`, that
+                            all clients may read.
                           items:
                             maxLength: 1024
                             pattern: ^([A-Za-z0-9][-A-Za-z0-9.]*)?/[^?#\s]*$
@@ -9307,6 +11019,8 @@ spec:
                           maxItems: 64
                           type: array
                         region:
+                          description: 'Signing region for requests to the store.
+                            Default: us-east-1.'
                           maxLength: 64
                           minLength: 1
                           type: string
@@ -9315,6 +11029,9 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Time for which a client that a backend has
+                            allowed to read an object gets hits without another request
+                            to a backend. Defaults to `0s`.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -9323,6 +11040,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Time to wait for the store''s first byte before
+                            falling back to a backend. Default: 250ms.'
                           maxLength: 32
                           type: string
                       type: object
@@ -9361,11 +11080,14 @@ spec:
                       type: string
                     health:
                       description: Active health checks for the backends of all sites.
-                        Defaults to a TCP connect every 5s. See the policy reference.
+                        Defaults to a TCP connect every 5s.
                       properties:
                         enabled:
+                          description: Enables active health checks. Defaults to `true`.
                           type: boolean
                         expectedStatuses:
+                          description: 'Status codes that count as healthy, each a
+                            code or a range such as `200-299`. Default: [200].'
                           items:
                             anyOf:
                             - enum:
@@ -9385,17 +11107,24 @@ spec:
                             rule: self.all(entry, [entry].all(range, string(range).size()
                               < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                         followRedirects:
+                          description: Follows up to 10 redirects to the same backend.
                           type: boolean
                         grpc:
+                          description: Checks the gRPC health service (`grpc.health.v1`)
+                            instead of `path`.
                           nullable: true
                           properties:
                             service:
+                              description: Service to check, such as `shop.Orders`.
+                                Defaults to the whole server.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                           type: object
                         healthyThreshold:
+                          description: 'Number of consecutive successful checks that
+                            mark a backend up. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -9404,12 +11133,18 @@ spec:
                           - enum:
                             - HOST or HOST:PORT
                           - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                          description: Host header of the check, for servers with
+                            virtual hosts. Defaults to the backend's address.
                           maxLength: 259
                           nullable: true
                           type: string
                         hostByName:
+                          description: If `host` is unset, uses the backend's DNS
+                            name as the Host header instead of its address.
                           type: boolean
                         initial:
+                          description: State of a backend before its first check.
+                            Defaults to `Up`.
                           enum:
                           - Up
                           - Down
@@ -9419,9 +11154,13 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default:
+                            5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
+                          description: 'Random jitter as a percentage of the interval,
+                            to spread out checks from many sidecars. Default: 10.'
                           maximum: 100
                           minimum: 0
                           type: integer
@@ -9430,22 +11169,33 @@ spec:
                           - enum:
                             - a path that starts with /
                           - pattern: ^/[!-~]*$
+                          description: Overrides `path` for the last site in failover
+                            order, for example to apply a less strict check there.
                           maxLength: 1024
                           nullable: true
                           type: string
                         optimistic:
+                          description: 'Skips periodic checks while a backend is healthy,
+                            and checks it only after a failed request. Default: false.'
                           type: boolean
                         panic:
+                          description: 'Panic mode: if no site has a healthy backend,
+                            uses backends of the last site that fail checks but accept
+                            connections. Default: true.'
                           type: boolean
                         path:
                           anyOf:
                           - enum:
                             - a path that starts with /
                           - pattern: ^/[!-~]*$
+                          description: Path for an HTTP GET, which must return one
+                            of `expectedStatuses`.
                           maxLength: 1024
                           nullable: true
                           type: string
                         port:
+                          description: Port to send checks to. Defaults to the backend's
+                            port.
                           maximum: 65535
                           minimum: 1
                           nullable: true
@@ -9455,9 +11205,12 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark
+                            a backend down. Default: 3.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -9493,10 +11246,11 @@ spec:
                         rule: self.all(name, name.matches('[a-z-]'))
                     http2:
                       description: Stream limits, flow-control windows and keepalive
-                        of HTTP/2 connections, from clients and to backends. See the
-                        policy reference.
+                        of HTTP/2 connections, from clients and to backends.
                       properties:
                         backendMaxConcurrentStreams:
+                          description: Maximum concurrent streams per backend connection
+                            before another is opened. Defaults to `100`.
                           maximum: 65536
                           minimum: 1
                           nullable: true
@@ -9507,12 +11261,16 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: Receive window of a client or backend connection,
+                            from 64Ki to 1Gi. Defaults to `8Mi`.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         maxConcurrentStreams:
+                          description: Maximum concurrent streams per client connection.
+                            Defaults to `4096`.
                           maximum: 65536
                           minimum: 1
                           nullable: true
@@ -9522,6 +11280,9 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Sends a keepalive PING on a backend connection
+                            that has calls in flight and has been silent for this
+                            long; at least 1s.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -9530,6 +11291,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Closes the connection if a keepalive PING is
+                            not answered within this time. Defaults to `20s`.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -9539,6 +11302,8 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: Max stream receive window on client and backend
+                            connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -9588,20 +11353,25 @@ spec:
                       - Cancel
                       type: string
                     outlierDetection:
-                      description: Passive health checks. See the policy reference.
+                      description: Passive health checks.
                       properties:
                         baseEjectionTime:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
                         consecutiveErrors:
+                          description: 'Number of consecutive failures that eject
+                            a backend. Default: 5.'
                           maximum: 1000
                           minimum: 0
                           type: integer
                         maxEjectedPercent:
+                          description: 'Maximum percentage of a site''s usable backends
+                            that can be ejected, rounded down. Default: 50.'
                           maximum: 100
                           minimum: 0
                           type: integer
@@ -9610,6 +11380,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Maximum duration of an ejection. Default:
+                            5m.'
                           maxLength: 32
                           type: string
                       type: object
@@ -9639,20 +11411,26 @@ spec:
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits. See the policy reference.
+                      description: Request rate limits.
                       items:
                         properties:
                           burst:
+                            description: Maximum burst of requests after an idle period.
+                              Defaults to the value of `requests`.
                             maximum: 100000
                             minimum: 1
                             nullable: true
                             type: integer
                           header:
+                            description: Header that groups requests when `scope`
+                              is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             nullable: true
                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                             type: string
                           name:
+                            description: Name of the limit in responses, metrics and
+                              errors.
                             maxLength: 63
                             minLength: 1
                             type: string
@@ -9661,13 +11439,18 @@ spec:
                             - enum:
                               - 1500ms, 5s, 1h30m...
                             - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                            description: 'Period that `requests` applies to. Default:
+                              1s.'
                             maxLength: 32
                             type: string
                           requests:
+                            description: Number of requests allowed per period (see
+                              `per`).
                             maximum: 1000000
                             minimum: 1
                             type: integer
                           scope:
+                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -9697,9 +11480,11 @@ spec:
                       x-kubernetes-list-type: map
                     retries:
                       description: Which requests are retried, how many times and
-                        after what delay. See the policy reference.
+                        after what delay.
                       properties:
                         attempts:
+                          description: Maximum number of retries after the first try.
+                            Defaults to `2`.
                           maximum: 10
                           minimum: 0
                           nullable: true
@@ -9709,10 +11494,14 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Minimum delay before a retry. Defaults to no
+                            delay.
                           maxLength: 32
                           nullable: true
                           type: string
                         codes:
+                          description: HTTP statuses, from 400 to 599, that trigger
+                            a retry. Defaults to 502, 503 and 504.
                           items:
                             maximum: 599
                             minimum: 400
@@ -9721,6 +11510,8 @@ spec:
                           nullable: true
                           type: array
                         grpcCodes:
+                          description: gRPC statuses, such as UNAVAILABLE, that trigger
+                            a retry regardless of `methods`. Defaults to none.
                           items:
                             enum:
                             - CANCELLED
@@ -9744,6 +11535,9 @@ spec:
                           nullable: true
                           type: array
                         methods:
+                          description: HTTP methods, in uppercase, that are safe to
+                            retry after a backend has received the request. Defaults
+                            to GET, HEAD and OPTIONS without a body.
                           items:
                             anyOf:
                             - enum:
@@ -9755,19 +11549,28 @@ spec:
                           nullable: true
                           type: array
                         slow:
+                          description: If true, a GET or HEAD is retried on another
+                            backend whenever `timeouts.firstByte` expires.
                           type: boolean
                       type: object
                     routes:
                       description: Rules that match requests, modify them and choose
-                        their sites. See the policy reference.
+                        their sites.
                       items:
                         properties:
                           backendRefs:
+                            description: Sites and Services to split requests among.
+                              Defaults to the listener's sites, in failover order.
                             items:
                               properties:
                                 canary:
+                                  description: Pauses traffic to this site if it fails
+                                    significantly more often than the route's other
+                                    sites.
                                   type: boolean
                                 filters:
+                                  description: Filters for the requests that are assigned
+                                    to this entry. See the policy reference.
                                   items:
                                     properties:
                                       cors:
@@ -10073,20 +11876,30 @@ spec:
                                   minItems: 1
                                   type: array
                                 name:
+                                  description: Name of the site, or of a Service if
+                                    `port` is set.
                                   maxLength: 63
                                   minLength: 1
                                   type: string
                                 namespace:
+                                  description: Namespace of the Service. Defaults
+                                    to the namespace of the listener's `service`,
+                                    or else of the policy.
                                   maxLength: 63
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 port:
+                                  description: Port number of the Service (policies
+                                    only).
                                   maximum: 65535
                                   minimum: 1
                                   nullable: true
                                   type: integer
                                 weight:
+                                  description: Share of requests relative to the route's
+                                    other sites, regardless of how many backends each
+                                    has. Defaults to `1`.
                                   maximum: 1000000
                                   minimum: 0
                                   type: integer
@@ -10097,14 +11910,21 @@ spec:
                             minItems: 1
                             type: array
                           filters:
+                            description: Filters that modify or redirect requests,
+                              or modify responses.
                             items:
                               properties:
                                 cors:
+                                  description: Allows cross-origin requests from browsers.
                                   nullable: true
                                   properties:
                                     allowCredentials:
+                                      description: Allows requests with cookies or
+                                        other credentials.
                                       type: boolean
                                     allowHeaders:
+                                      description: Allowed request headers, or `*`
+                                        for all.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -10113,6 +11933,8 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowMethods:
+                                      description: Allowed methods besides GET, HEAD
+                                        and POST, or `*` for all.
                                       items:
                                         maxLength: 32
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -10121,6 +11943,8 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowOrigins:
+                                      description: Allowed origins, such as `https://shop.example.com`
+                                        or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
                                         pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
@@ -10129,6 +11953,8 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     exposeHeaders:
+                                      description: Response headers that scripts may
+                                        read, or `*` for all.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -10137,20 +11963,27 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     maxAge:
+                                      description: Seconds for which a browser may
+                                        cache the result of a preflight request. Defaults
+                                        to `5`.
                                       minimum: 1
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
+                                  description: Modifies request headers.
                                   nullable: true
                                   properties:
                                     add:
+                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -10164,6 +11997,7 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
+                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -10172,13 +12006,17 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
+                                      description: Headers to set, replacing existing
+                                        values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -10201,20 +12039,29 @@ spec:
                                       : [], has(self.remove) ? self.remove : []].all(names,
                                       names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
+                                  description: Mirrors requests to another site.
                                   nullable: true
                                   properties:
                                     backendRef:
+                                      description: The site or Service to mirror to.
                                       properties:
                                         name:
+                                          description: Name of the site, or of a Service
+                                            if `port` is set.
                                           maxLength: 63
                                           minLength: 1
                                           type: string
                                         namespace:
+                                          description: Namespace of the Service. Defaults
+                                            to the namespace of the listener's `service`,
+                                            or else of the policy.
                                           maxLength: 63
                                           minLength: 1
                                           nullable: true
                                           type: string
                                         port:
+                                          description: Port number of the Service
+                                            (policies only).
                                           maximum: 65535
                                           minimum: 1
                                           nullable: true
@@ -10225,15 +12072,22 @@ spec:
                                       - port
                                       type: object
                                     credentials:
+                                      description: Keeps `Authorization` and `Cookie`
+                                        in mirrored requests.
                                       type: boolean
                                     fraction:
+                                      description: Fraction of requests to mirror,
+                                        for finer control than `percent`.
                                       nullable: true
                                       properties:
                                         denominator:
+                                          description: Denominator of the fraction.
+                                            Defaults to `100`.
                                           maximum: 1000000
                                           minimum: 1
                                           type: integer
                                         numerator:
+                                          description: Numerator of the fraction.
                                           maximum: 1000000
                                           minimum: 0
                                           type: integer
@@ -10241,6 +12095,8 @@ spec:
                                       - numerator
                                       type: object
                                     percent:
+                                      description: Percentage of requests to mirror.
+                                        Defaults to `100`.
                                       maximum: 100
                                       minimum: 0
                                       nullable: true
@@ -10257,14 +12113,18 @@ spec:
                                       <= (has(self.fraction.denominator) ? self.fraction.denominator
                                       : 100)'
                                 requestRedirect:
+                                  description: Responds with a redirect.
                                   nullable: true
                                   properties:
                                     hostname:
+                                      description: Host name to redirect to, without
+                                        a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
+                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
@@ -10272,6 +12132,7 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
@@ -10280,10 +12141,14 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the matched prefix
+                                            of the path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
                                         type:
+                                          description: Whether to replace the entire
+                                            path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -10298,11 +12163,16 @@ spec:
                                           == 'ReplaceFullPath') && has(self.replacePrefixMatch)
                                           == (self.type == 'ReplacePrefixMatch')
                                     port:
+                                      description: Port to redirect to. Defaults to
+                                        the port of `scheme` if that is set, or else
+                                        the request's port.
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
                                       type: integer
                                     scheme:
+                                      description: Scheme to redirect to. Defaults
+                                        to the request's scheme.
                                       enum:
                                       - http
                                       - https
@@ -10310,6 +12180,8 @@ spec:
                                       nullable: true
                                       type: string
                                     statusCode:
+                                      description: Status code of the redirect. Defaults
+                                        to `302`.
                                       enum:
                                       - 301
                                       - 302
@@ -10321,16 +12193,20 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
+                                  description: Modifies response headers.
                                   nullable: true
                                   properties:
                                     add:
+                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -10344,6 +12220,7 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
+                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -10352,13 +12229,17 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
+                                      description: Headers to set, replacing existing
+                                        values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -10381,6 +12262,7 @@ spec:
                                       : [], has(self.remove) ? self.remove : []].all(names,
                                       names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
+                                  description: Type of the filter.
                                   enum:
                                   - RequestHeaderModifier
                                   - ResponseHeaderModifier
@@ -10390,14 +12272,17 @@ spec:
                                   - CORS
                                   type: string
                                 urlRewrite:
+                                  description: Rewrites the URL sent to the backend.
                                   nullable: true
                                   properties:
                                     hostname:
+                                      description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
+                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
@@ -10405,6 +12290,7 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
@@ -10413,10 +12299,14 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the matched prefix
+                                            of the path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
                                         type:
+                                          description: Whether to replace the entire
+                                            path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -10448,26 +12338,36 @@ spec:
                             minItems: 1
                             type: array
                           matches:
+                            description: Match conditions. Defaults to all requests.
                             items:
                               properties:
                                 grpcMethod:
+                                  description: Regular expression for the method name
+                                    of a gRPC call, which is the last segment of its
+                                    path.
                                   maxLength: 256
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 headers:
+                                  description: Headers to match.
                                   items:
                                     properties:
                                       name:
+                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
+                                        description: How to compare the value. Defaults
+                                          to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
+                                        description: Value or regular expression to
+                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -10486,6 +12386,8 @@ spec:
                                   - name
                                   x-kubernetes-list-type: map
                                 method:
+                                  description: Method to match, in uppercase. Defaults
+                                    to any method.
                                   enum:
                                   - GET
                                   - HEAD
@@ -10500,14 +12402,20 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
+                                  description: Path to match, without the query. Defaults
+                                    to any path.
                                   properties:
                                     type:
+                                      description: How to compare the path. Defaults
+                                        to `PathPrefix`.
                                       enum:
                                       - Exact
                                       - PathPrefix
                                       - RegularExpression
                                       type: string
                                     value:
+                                      description: Path or regular expression to match.
+                                        Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
                                       type: string
@@ -10524,18 +12432,24 @@ spec:
                                       || !has(self.value) || (''''.matches(self.value)
                                       ? true : true)'
                                 queryParams:
+                                  description: Query parameters to match.
                                   items:
                                     properties:
                                       name:
+                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
+                                        description: How to compare the value. Defaults
+                                          to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
+                                        description: Value or regular expression to
+                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -10558,10 +12472,14 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the route in logs, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           onSiteDown:
+                            description: How to handle requests for a site with no
+                              healthy backend. Defaults to Fail, or UseOthers if `splitBy`
+                              is set.
                             enum:
                             - Fail
                             - UseOthers
@@ -10569,9 +12487,12 @@ spec:
                             nullable: true
                             type: string
                           retry:
+                            description: Retry policy for this route.
                             nullable: true
                             properties:
                               attempts:
+                                description: Maximum number of retries after the first
+                                  try. Defaults to `2`.
                                 maximum: 10
                                 minimum: 0
                                 nullable: true
@@ -10581,10 +12502,14 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Minimum delay before a retry. Defaults
+                                  to no delay.
                                 maxLength: 32
                                 nullable: true
                                 type: string
                               codes:
+                                description: HTTP statuses, from 400 to 599, that
+                                  trigger a retry. Defaults to 502, 503 and 504.
                                 items:
                                   maximum: 599
                                   minimum: 400
@@ -10593,6 +12518,9 @@ spec:
                                 nullable: true
                                 type: array
                               grpcCodes:
+                                description: gRPC statuses, such as UNAVAILABLE, that
+                                  trigger a retry regardless of `methods`. Defaults
+                                  to none.
                                 items:
                                   enum:
                                   - CANCELLED
@@ -10616,6 +12544,9 @@ spec:
                                 nullable: true
                                 type: array
                               methods:
+                                description: HTTP methods, in uppercase, that are
+                                  safe to retry after a backend has received the request.
+                                  Defaults to GET, HEAD and OPTIONS without a body.
                                 items:
                                   anyOf:
                                   - enum:
@@ -10628,6 +12559,8 @@ spec:
                                 type: array
                             type: object
                           sessionPersistence:
+                            description: Keeps each client on one backend, by means
+                              of a cookie or header that the sidecar sets.
                             nullable: true
                             properties:
                               absoluteTimeout:
@@ -10635,42 +12568,59 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
                                 type: string
                               cookieConfig:
+                                description: Settings of the cookie.
                                 properties:
                                   lifetimeType:
+                                    description: A Session cookie lasts until the
+                                      browser is closed. Defaults to `Session`.
                                     enum:
                                     - Session
                                     - Permanent
                                     type: string
                                 type: object
                               sessionName:
+                                description: Name of the cookie or header. Defaults
+                                  to a name that is unique to the route.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               type:
+                                description: Whether the sidecar sets a cookie, or
+                                  a response header that the client must send back.
+                                  Defaults to `Cookie`.
                                 enum:
                                 - Cookie
                                 - Header
                                 type: string
                             type: object
                           splitBy:
+                            description: 'Makes the split sticky: requests with the
+                              same authenticated user, header value or cookie value
+                              go to the same site.'
                             nullable: true
                             properties:
                               cookie:
+                                description: Name of a cookie that the application
+                                  sets.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               header:
+                                description: Name of a header, such as `X-User`.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               user:
+                                description: If `true`, requests with the same authenticated
+                                  client name go to the same site.
                                 enum:
                                 - true
                                 type: boolean
@@ -10680,12 +12630,15 @@ spec:
                               rule: 'has(self.user) ? !has(self.header) && !has(self.cookie)
                                 : has(self.header) != has(self.cookie)'
                           timeouts:
+                            description: Timeouts for this route, overriding the listener's.
                             properties:
                               backendRequest:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Per-try timeout, until the end of the
+                                  response.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -10694,6 +12647,8 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Timeout for the entire request, including
+                                  retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -10734,8 +12689,7 @@ spec:
                       x-kubernetes-list-type: map
                     service:
                       description: 'Intercepts traffic to a Service: its DNS names
-                        resolve to this listener, so application URLs need not change.
-                        See the policy reference.'
+                        resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -10743,9 +12697,13 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without
+                            its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's
+                            namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -10754,6 +12712,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the
+                            target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -10766,13 +12726,21 @@ spec:
                       type: object
                     sidekick:
                       description: Built-in endpoints compatible with MinIO's sidekick
-                        load balancer. See the policy reference.
+                        load balancer.
                       properties:
                         certificates:
+                          description: 'GET `/v1/certificates` returns the listener''s
+                            self-signed certificate in PEM, or 404 if it has none.
+                            Default: false.'
                           type: boolean
                         health:
+                          description: 'GET `/v1/health` returns 200 if any site has
+                            a healthy backend, and 502 otherwise. Default: false.'
                           type: boolean
                         metrics:
+                          description: 'GET `/.prometheus/metrics` returns requests,
+                            errors and bytes per backend, with the metric names of
+                            MinIO''s sidekick. Default: false.'
                           type: boolean
                       type: object
                     sites:
@@ -10793,10 +12761,15 @@ spec:
                           awsSigv4:
                             description: Signs requests to the backends with AWS Signature
                               Version 4, using this site's credentials, so that the
-                              application needs none. See the policy reference.
+                              application needs none.
                             nullable: true
                             properties:
+                              asPod:
+                                description: Makes the site the pod's own S3 endpoint.
+                                type: boolean
                               clientEndpoints:
+                                description: Host names that S3 clients use as their
+                                  endpoint.
                                 items:
                                   anyOf:
                                   - enum:
@@ -10808,9 +12781,14 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: set
                               credentialsSecret:
+                                description: Secret with the signing credentials in
+                                  the keys `accessKey` and `secretKey`. Defaults to
+                                  the policy's `awsCredentials` or the pod's cloud
+                                  identity.
                                 nullable: true
                                 properties:
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -10818,24 +12796,31 @@ spec:
                                 - name
                                 type: object
                               region:
+                                description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               service:
+                                description: 'Signing name of the AWS service, such
+                                  as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               unsignedPayload:
+                                description: Leaves S3 request bodies unsigned on
+                                  plaintext connections too; over TLS they are never
+                                  signed.
                                 type: boolean
                             required:
                             - region
                             type: object
                           backends:
-                            description: Sources of the site's backends. Fields as
-                              in spec.http.backends.
+                            description: Sources of the site's backends.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges
+                                    such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -10884,9 +12869,13 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved
+                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into
+                                        backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -10896,13 +12885,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -10912,6 +12904,8 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless
+                                        of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -10924,6 +12918,7 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -10932,9 +12927,13 @@ spec:
                                         - NAME alone, with the namespace in its own
                                           field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`,
+                                        without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults
+                                        to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -10943,6 +12942,9 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port
+                                        (not the target port). Defaults to the Service's
+                                        only port.
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -10954,6 +12956,9 @@ spec:
                                   - namespace
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source,
+                                    relative to the other backends of the site. Default:
+                                    1.'
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -11016,17 +13021,23 @@ spec:
                                     identity:
                                       not: {}
                             description: Uses TLS for requests and health checks to
-                              the backends. Fields as in spec.tcp.backendTls.
+                              the backends.
                             nullable: true
                             properties:
                               caSecret:
+                                description: Secret with the CA certificates used
+                                  to verify the server. Defaults to the Mozilla root
+                                  CAs.
                                 nullable: true
                                 properties:
                                   key:
+                                    description: 'Key in the Secret that holds the
+                                      PEM certificates. Default: ca.crt.'
                                     maxLength: 253
                                     pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                     type: string
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -11034,9 +13045,12 @@ spec:
                                 - name
                                 type: object
                               clientCertificateSecret:
+                                description: Secret of type `kubernetes.io/tls` with
+                                  a client certificate, for servers that require one.
                                 nullable: true
                                 properties:
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -11054,9 +13068,13 @@ spec:
                                       properties:
                                         accounts:
                                           not: {}
+                                description: Mutual TLS with operator-issued identities.
                                 nullable: true
                                 properties:
                                   accounts:
+                                    description: 'ServiceAccounts that backends may
+                                      run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults
+                                      to all accounts in the Services'' namespaces.'
                                     items:
                                       anyOf:
                                       - enum:
@@ -11070,18 +13088,27 @@ spec:
                                     type: array
                                 type: object
                               insecureSkipVerify:
+                                description: 'Disables server verification, so anyone
+                                  on the path can read and modify traffic. Default:
+                                  false.'
                                 type: boolean
                               maxVersion:
+                                description: Maximum TLS version. Defaults to `TLSv1.3`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               minVersion:
+                                description: Minimum TLS version. Defaults to `TLSv1.2`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               serverName:
+                                description: Name to verify in the server's certificate
+                                  and send as SNI. Defaults to the server's DNS name,
+                                  `NAME.NAMESPACE.svc` for a Service, or the IP of
+                                  a static address.
                                 maxLength: 253
                                 nullable: true
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -11126,13 +13153,15 @@ spec:
                       nullable: true
                       type: string
                     timeouts:
-                      description: Request timeouts. See the policy reference.
+                      description: Request timeouts.
                       properties:
                         connect:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for connecting to a backend, including
+                            TLS. Default: 2s.'
                           maxLength: 32
                           type: string
                         firstByte:
@@ -11140,6 +13169,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Time to wait for the response to a GET or HEAD
+                            before it may be retried on another backend.
                           maxLength: 32
                           type: string
                         idle:
@@ -11147,6 +13178,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Fails a request that makes no progress in
+                            either direction for this long. Default: 5m.'
                           maxLength: 32
                           type: string
                         keepAlive:
@@ -11154,6 +13187,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'How long an idle backend connection is kept
+                            open. Default: 3s.'
                           maxLength: 32
                           type: string
                         total:
@@ -11161,6 +13196,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Timeout for the entire request, including retries
+                            and bodies. Defaults to no timeout.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -11201,6 +13238,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -11209,21 +13247,27 @@ spec:
                           type: object
                         clientCa:
                           description: Requests client certificates (mutual TLS).
-                            See the policy reference.
                           nullable: true
                           properties:
                             mode:
+                              description: 'Required rejects clients without a certificate;
+                                Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
+                              description: Secret with the CA certificates used to
+                                verify clients.
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM
+                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -11235,10 +13279,12 @@ spec:
                           type: object
                         identity:
                           description: Uses the sidecar's operator-issued identity
-                            as the certificate. See the policy reference.
+                            as the certificate.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
+                                or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 anyOf:
                                 - enum:
@@ -11260,10 +13306,12 @@ spec:
                           type: string
                         selfSigned:
                           description: Uses a self-signed certificate that each sidecar
-                            generates at startup. See the policy reference.
+                            generates at startup.
                           nullable: true
                           properties:
                             hosts:
+                              description: Host names and IP addresses to include
+                                in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -11284,21 +13332,27 @@ spec:
                           define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context. See
-                        the policy reference.
+                      description: Traces each request using W3C Trace Context.
                       nullable: true
                       properties:
                         export:
+                          description: Sends a span for each sampled request to an
+                            OpenTelemetry collector.
                           nullable: true
                           properties:
                             headersSecret:
+                              description: 'Secret with headers for the collector,
+                                such as an API key, one `Name: value` per line.'
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the headers.
+                                    Default: headers.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -11306,20 +13360,31 @@ spec:
                               - name
                               type: object
                             serviceName:
+                              description: 'Value of `service.name` in spans. Default:
+                                sidecar.'
                               maxLength: 255
                               minLength: 1
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS URL. Defaults
+                                to the system trust store (the Mozilla root CAs in
+                                the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used
+                                    to verify the server. Defaults to the Mozilla
+                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the
+                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -11327,9 +13392,13 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls`
+                                    with a client certificate, for servers that require
+                                    one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -11337,9 +13406,14 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends
+                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
+                                        Defaults to all accounts in the Services''
+                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -11353,18 +13427,27 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone
+                                    on the path can read and modify traffic. Default:
+                                    false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate
+                                    and send as SNI. Defaults to the server's DNS
+                                    name, `NAME.NAMESPACE.svc` for a Service, or the
+                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -11388,6 +13471,8 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL of the collector's traces endpoint,
+                                such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
                               type: string
                           required:
@@ -11400,6 +13485,8 @@ spec:
                               TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
+                          description: 'Samples one in this many new traces, chosen
+                            at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
@@ -11542,6 +13629,7 @@ spec:
                     items:
                       properties:
                         name:
+                          description: Name of the Secret in the pod's namespace.
                           maxLength: 253
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                           type: string
@@ -11555,26 +13643,31 @@ spec:
                     x-kubernetes-list-type: map
                   livenessProbe:
                     description: Timings of the liveness probe. Defaults to a period
-                      of 10 seconds, a timeout of 5 seconds and 3 failures. See the
-                      policy reference.
+                      of 10 seconds, a timeout of 5 seconds and 3 failures.
                     nullable: true
                     properties:
                       failureThreshold:
+                        description: Number of consecutive failures after which the
+                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
+                        description: Seconds between the container's start and the
+                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
+                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
+                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -11617,10 +13710,12 @@ spec:
                     type: string
                   proxy:
                     description: Forward proxy for the sidecar's requests to STS,
-                      cache stores and token issuers. See the policy reference.
+                      cache stores and token issuers.
                     nullable: true
                     properties:
                       noProxy:
+                        description: 'Hosts that bypass the proxy: domains and IP
+                          addresses, each with an optional port, and CIDR ranges.'
                         items:
                           maxLength: 260
                           pattern: ^[-A-Za-z0-9*._:/\[\]]+$
@@ -11633,18 +13728,24 @@ spec:
                         - enum:
                           - http(s)://HOST[:PORT][/PATH]
                         - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                        description: URL of a proxy that needs no credentials, such
+                          as `http://proxy.example.com:3128`.
                         maxLength: 2048
                         nullable: true
                         type: string
                       urlSecret:
+                        description: Secret with the URL of a proxy that needs credentials,
+                          such as `http://USER:PASSWORD@proxy.example.com:3128`.
                         nullable: true
                         properties:
                           key:
                             default: url
+                            description: Key in the Secret that holds the URL.
                             maxLength: 253
                             pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                             type: string
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
@@ -11660,10 +13761,12 @@ spec:
                       limits: {}
                       requests: {}
                     description: CPU, memory and ephemeral storage requests and limits
-                      for the sidecar. See the policy reference.
+                      for the sidecar.
                     properties:
                       limits:
                         default: {}
+                        description: Resource limits. Defaults to `128Mi` memory and
+                          no CPU limit.
                         properties:
                           cpu:
                             anyOf:
@@ -11671,6 +13774,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -11682,6 +13787,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -11693,6 +13800,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -11701,6 +13810,8 @@ spec:
                         type: object
                       requests:
                         default: {}
+                        description: Resources that the scheduler reserves. Defaults
+                          to `50m` CPU and `32Mi` memory.
                         properties:
                           cpu:
                             anyOf:
@@ -11708,6 +13819,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -11719,6 +13832,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -11730,6 +13845,8 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1,
+                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -11755,10 +13872,12 @@ spec:
                         <= 0'
                   rollout:
                     description: Rolls out a new image, from the policy or the operator,
-                      to a fraction of new pods first. See the policy reference.
+                      to a fraction of new pods first.
                     nullable: true
                     properties:
                       approvedImage:
+                        description: Promotes this image to all new pods immediately,
+                          even after a halted rollout.
                         maxLength: 512
                         nullable: true
                         pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
@@ -11769,10 +13888,14 @@ spec:
                           - 1% to 100%
                         - pattern: ^([1-9][0-9]?|100)%$
                         default: 10%
+                        description: Percentage of new pods that get the new image
+                          first.
                         maxLength: 4
                         type: string
                       proceed:
                         default: Automatic
+                        description: Automatic promotes the image to all new pods
+                          once `window` has elapsed.
                         enum:
                         - Automatic
                         - Manual
@@ -11783,6 +13906,8 @@ spec:
                           - 1500ms, 5s, 1h30m...
                         - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         default: 10m
+                        description: How long the first canary pod must run before
+                          all new pods get the image.
                         maxLength: 32
                         type: string
                     type: object
@@ -11794,26 +13919,31 @@ spec:
                     type: integer
                   startupProbe:
                     description: Timings of the startup probe. Defaults to a period
-                      of 1 second, a timeout of 2 seconds and 600 failures. Fields
-                      as in spec.injection.livenessProbe.
+                      of 1 second, a timeout of 2 seconds and 600 failures.
                     nullable: true
                     properties:
                       failureThreshold:
+                        description: Number of consecutive failures after which the
+                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
+                        description: Seconds between the container's start and the
+                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
+                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
+                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -11822,19 +13952,22 @@ spec:
                   volumeMounts:
                     default: []
                     description: Pod volumes to mount in the sidecar, for Unix sockets
-                      shared with the application or for a cache. See the policy reference.
+                      shared with the application or for a cache.
                     items:
                       properties:
                         mountPath:
+                          description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
                           pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
                           type: string
                         name:
+                          description: Name of the volume in the pod.
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
+                          description: 'Mounts the volume read-only. Default: false.'
                           type: boolean
                       required:
                       - mountPath
@@ -11862,7 +13995,7 @@ spec:
                 type: object
               kv:
                 description: A key-value store on 127.0.0.1, shared by all pods of
-                  the policy. See the policy reference.
+                  the policy.
                 nullable: true
                 properties:
                   maxSize:
@@ -11872,25 +14005,33 @@ spec:
                     - multipleOf: 1
                       pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                     default: 64Mi
+                    description: Size of the store, of which keys and values can use
+                      80%.
                     maxLength: 24
                     maximum: 999999999
                     minimum: 0
                     nullable: true
                     x-kubernetes-int-or-string: true
                   name:
+                    description: Name of the store, which all policies in the namespace
+                      that use this name share. Defaults to the policy's name.
                     maxLength: 55
                     nullable: true
                     pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   port:
                     default: 7070
+                    description: Port of the store's HTTP API.
                     maximum: 65535
                     minimum: 1
                     type: integer
                   redis:
+                    description: Also serves the store to Redis clients, on loopback.
                     nullable: true
                     properties:
                       cacheDatabases:
+                        description: Databases, from 0 to 15, whose oldest keys are
+                          evicted when the store is full.
                         items:
                           maximum: 15
                           minimum: 0
@@ -11899,14 +14040,19 @@ spec:
                         type: array
                       port:
                         default: 6379
+                        description: Port for Redis clients.
                         maximum: 65535
                         minimum: 1
                         type: integer
                       waitForPeers:
                         default: true
+                        description: Acknowledges a write once the reachable peers
+                          have it, or after a second.
                         type: boolean
                     type: object
                   snapshot:
+                    description: Writes snapshots, so that data survives even if all
+                      sidecars stop.
                     nullable: true
                     properties:
                       interval:
@@ -11915,9 +14061,12 @@ spec:
                           - 1500ms, 5s, 1h30m...
                         - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         default: 5m
+                        description: Interval between snapshots.
                         maxLength: 32
                         type: string
                       mountPath:
+                        description: Directory under one of `injection.volumeMounts`,
+                          with space for twice the data.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -12082,16 +14231,19 @@ spec:
                                       properties:
                                         method:
                                           not: {}
-                                description: gRPC service and method to match. See
-                                  the policy reference.
+                                description: gRPC service and method to match.
                                 nullable: true
                                 properties:
                                   method:
+                                    description: The method, such as `Charge`. Defaults
+                                      to all methods.
                                     maxLength: 256
                                     nullable: true
                                     pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
                                     type: string
                                   service:
+                                    description: The service with its package, such
+                                      as `pay.Pay`.
                                     maxLength: 256
                                     pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
                                     type: string
@@ -12116,16 +14268,20 @@ spec:
                                 type: string
                               path:
                                 description: Path to match, without the query. Defaults
-                                  to any path. Fields as in spec.http.authentication.public.path.
+                                  to any path.
                                 nullable: true
                                 properties:
                                   type:
+                                    description: How to compare the path. Defaults
+                                      to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
+                                    description: Path or regular expression to match.
+                                      Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
                                     type: string
@@ -12212,8 +14368,7 @@ spec:
                     x-kubernetes-list-type: set
                   open:
                     description: Ports that accept every caller, even in plaintext,
-                      such as those for an ingress controller or Prometheus. See the
-                      policy reference.
+                      such as those for an ingress controller or Prometheus.
                     items:
                       allOf:
                       - anyOf:
@@ -12227,6 +14382,7 @@ spec:
                                 not: {}
                       properties:
                         ports:
+                          description: Container ports to open.
                           items:
                             maximum: 65535
                             minimum: 1
@@ -12235,6 +14391,8 @@ spec:
                           minItems: 1
                           type: array
                         to:
+                          description: Names of the ServiceAccounts in this namespace
+                            whose pods open the ports. Defaults to all accounts.
                           items:
                             maxLength: 253
                             pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
@@ -12273,16 +14431,22 @@ spec:
               namespaceSelector:
                 default: {}
                 description: Selects the namespaces that this policy applies to. Defaults
-                  to all namespaces. See the policy reference.
+                  to all namespaces.
                 properties:
                   matchExpressions:
+                    description: matchExpressions is a list of label selector requirements.
                     items:
                       properties:
                         key:
+                          description: key is the label key that the selector applies
+                            to.
                           type: string
                         operator:
+                          description: operator represents a key's relationship to
+                            a set of values.
                           type: string
                         values:
+                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -12294,21 +14458,28 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
+                    description: matchLabels is a map of {key,value} pairs.
                     type: object
                 type: object
               podSelector:
                 default: {}
                 description: Selects the opted-in pods that this policy applies to.
-                  Defaults to all opted-in pods in the namespace. Fields as in spec.namespaceSelector.
+                  Defaults to all opted-in pods in the namespace.
                 properties:
                   matchExpressions:
+                    description: matchExpressions is a list of label selector requirements.
                     items:
                       properties:
                         key:
+                          description: key is the label key that the selector applies
+                            to.
                           type: string
                         operator:
+                          description: operator represents a key's relationship to
+                            a set of values.
                           type: string
                         values:
+                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -12320,6 +14491,7 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
+                    description: matchLabels is a map of {key,value} pairs.
                     type: object
                 type: object
               priority:
@@ -12330,6 +14502,230 @@ spec:
                 maximum: 1000000
                 minimum: -1000000
                 type: integer
+              s3:
+                allOf:
+                - anyOf:
+                  - properties:
+                      caSecret:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        caSecret:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      credentialsSecret:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        credentialsSecret:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      endpoint:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        endpoint:
+                          not: {}
+                description: Caches S3 for unmodified applications. Adds the HTTP
+                  listener `s3` on 127.0.0.1:15469, and sets `AWS_ENDPOINT_URL_S3`
+                  in new pods. The sidecar signs the requests, so every caller in
+                  the pod acts as the pod's role.
+                nullable: true
+                properties:
+                  caSecret:
+                    description: Secret with the CA certificates used to verify the
+                      store. Defaults to the Mozilla root CAs.
+                    nullable: true
+                    properties:
+                      key:
+                        default: ca.crt
+                        description: Key in the Secret that holds the PEM certificates.
+                        maxLength: 253
+                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        type: string
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  cache:
+                    allOf:
+                    - anyOf:
+                      - properties:
+                          immutable:
+                            enum:
+                            - 'any but empty: set or remove this key'
+                      - not:
+                          properties:
+                            immutable:
+                              not: {}
+                    description: Settings of the cache. Defaults to 1Gi of local disk.
+                    nullable: true
+                    properties:
+                      group:
+                        description: Pools the disks of the pods that have the same
+                          cache name and ServiceAccount.
+                        nullable: true
+                        properties:
+                          members:
+                            description: Makes the pods readers of another policy's
+                              group, which outlives them.
+                            nullable: true
+                            properties:
+                              account:
+                                description: The ServiceAccount that a member must
+                                  have. Defaults to the one in the same namespace
+                                  whose name is `policy`.
+                                maxLength: 317
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                type: string
+                              policy:
+                                description: The members' `cache.name`, which defaults
+                                  to the name of their SidecarPolicy in the same namespace.
+                                maxLength: 253
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                type: string
+                            required:
+                            - policy
+                            type: object
+                          port:
+                            description: Port on the pod's IP for the other members.
+                              Defaults to 15474, plus one for each earlier listener
+                              that has a group.
+                            maximum: 65535
+                            minimum: 1
+                            nullable: true
+                            type: integer
+                          readers:
+                            description: ServiceAccounts besides the members' own
+                              that may read through the group.
+                            items:
+                              maxLength: 317
+                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                              type: string
+                            maxItems: 64
+                            type: array
+                        type: object
+                      immutable:
+                        description: Limits `revalidateAfter` to the paths of objects
+                          that never change, such as `*.parquet` or `/BUCKET/models/*`.
+                        items:
+                          maxLength: 1024
+                          pattern: ^[/*][^?#\s]*$
+                          type: string
+                        maxItems: 64
+                        minItems: 1
+                        nullable: true
+                        type: array
+                      kmsObjects:
+                        description: Whether KMS-encrypted objects are cached. Defaults
+                          to `Bypass`.
+                        enum:
+                        - Bypass
+                        - Allow
+                        type: string
+                      local:
+                        description: The cache on local disk, whose files are not
+                          encrypted.
+                        nullable: true
+                        properties:
+                          capacity:
+                            anyOf:
+                            - enum:
+                              - 512Ki, 10Mi, 1.5Gi...
+                            - multipleOf: 1
+                              pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            default: 1Gi
+                            description: Maximum disk space, at least 1Mi.
+                            maxLength: 24
+                            maximum: 999999999
+                            minimum: 0
+                            nullable: true
+                            x-kubernetes-int-or-string: true
+                          directory:
+                            description: Directory for the cache's files.
+                            maxLength: 1024
+                            minLength: 1
+                            nullable: true
+                            type: string
+                        type: object
+                      members:
+                        description: Reads through the permanent members that have
+                          this name for their cache and their ServiceAccount.
+                        maxLength: 63
+                        nullable: true
+                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                      name:
+                        description: Name of the cache's group, and of its data on
+                          disk. Defaults to `kv.name`, or else the policy's name.
+                        maxLength: 55
+                        nullable: true
+                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                      revalidateAfter:
+                        anyOf:
+                        - enum:
+                          - 1500ms, 5s, 1h30m...
+                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        description: Time for which a role that the store has allowed
+                          to read an object gets hits without another request. Defaults
+                          to the time that `members` have, or else `0s`.
+                        maxLength: 32
+                        nullable: true
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: members cannot be used with name, local or group, which
+                        belong in the members' policy
+                      rule: '!has(self.members) || !(has(self.name) || has(self.local)
+                        || has(self.group))'
+                  credentialsSecret:
+                    description: Secret with the signing credentials in the keys `accessKey`
+                      and `secretKey`. Defaults to the pod's role, from IRSA, EKS
+                      Pod Identity or `awsCredentials`.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  endpoint:
+                    anyOf:
+                    - enum:
+                      - http(s)://HOST[:PORT][/PATH]
+                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    description: URL of another store, such as `http://minio:9000`.
+                      Defaults to AWS's endpoint for `region`.
+                    maxLength: 2048
+                    nullable: true
+                    type: string
+                  region:
+                    description: Region of the buckets, such as `eu-central-1`.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - region
+                type: object
+                x-kubernetes-validations:
+                - message: 'endpoint must not have a path: clients name the bucket'
+                  rule: '!has(self.endpoint) || self.endpoint.matches(''://[^/]+/?$'')'
+                - message: caSecret needs an https endpoint
+                  rule: '!has(self.caSecret) || !has(self.endpoint) || self.endpoint.startsWith(''https:'')'
               tcp:
                 description: TCP listeners that the sidecar opens for the application.
                   Each connection is proxied unchanged to one backend.
@@ -12356,17 +14752,22 @@ spec:
                   properties:
                     accessLog:
                       description: Logs one line to standard output when a connection
-                        ends. See the policy reference.
+                        ends.
                       nullable: true
                       properties:
                         errorsOnly:
+                          description: Logs only connections and sessions that ended
+                            abnormally.
                           type: boolean
                         format:
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
+                          description: 'Logs one in this many connections or sessions,
+                            chosen at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
@@ -12381,14 +14782,16 @@ spec:
                       type: string
                     backendLimits:
                       description: Concurrency limits per backend, for this sidecar.
-                        See the policy reference.
                       properties:
                         maxConnections:
+                          description: Maximum connections per backend. Defaults to
+                            unlimited.
                           maximum: 1000000
                           minimum: 1
                           nullable: true
                           type: integer
                         maxQueued:
+                          description: 'Maximum queued clients. Default: 1024.'
                           maximum: 65536
                           minimum: 0
                           type: integer
@@ -12397,6 +14800,8 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Time in the queue after which a client is
+                            disconnected. Default: 5s.'
                           maxLength: 32
                           type: string
                       type: object
@@ -12433,10 +14838,13 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: 'Key in the Secret that holds the PEM certificates.
+                                Default: ca.crt.'
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -12449,6 +14857,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -12467,10 +14876,12 @@ spec:
                                   accounts:
                                     not: {}
                           description: Mutual TLS with operator-issued identities.
-                            See the policy reference.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts that backends may run
+                                as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to
+                                all accounts in the Services'' namespaces.'
                               items:
                                 anyOf:
                                 - enum:
@@ -12530,10 +14941,12 @@ spec:
                           : false))'
                     backends:
                       description: Backend sources, balanced as one set. Defaults
-                        to the captured Service or host, if any. Fields as in spec.http.backends.
+                        to the captured Service or host, if any.
                       items:
                         properties:
                           addresses:
+                            description: Static addresses, `ip:port`, with ranges
+                              such as `10.9.0.{1...4}:9000`.
                             items:
                               maxLength: 80
                               not:
@@ -12580,9 +14993,13 @@ spec:
                             nullable: true
                             type: array
                           dns:
+                            description: The addresses of a DNS name, re-resolved
+                              when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends.
+                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -12592,13 +15009,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -12608,6 +15028,8 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless
+                                  of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -12620,6 +15042,7 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -12627,9 +15050,13 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without
+                                  its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to
+                                  the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -12638,6 +15065,9 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not
+                                  the target port). Defaults to the Service's only
+                                  port.
                                 maxLength: 63
                                 maximum: 65535
                                 minimum: 1
@@ -12649,6 +15079,9 @@ spec:
                             - namespace
                             type: object
                           weight:
+                            description: 'Weight of each backend from this source,
+                              relative to the other backends of the site. Default:
+                              1.'
                             maximum: 1000
                             minimum: 0
                             type: integer
@@ -12687,15 +15120,1404 @@ spec:
                                 not: {}
                       description: Active health checks for each backend. Defaults
                         to a TCP connect every 5s, over TLS if backendTls is set.
-                        See the policy reference.
                       properties:
                         enabled:
+                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
+                          description: 'Number of consecutive successful checks that
+                            mark a backend up. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
                         http:
+                          description: Sends an HTTP GET, often to another port.
+                          nullable: true
+                          properties:
+                            expectedStatuses:
+                              description: 'Status codes that count as healthy, each
+                                a code or a range such as `200-299`. Default: [200].'
+                              items:
+                                anyOf:
+                                - enum:
+                                  - 404, 200-299...
+                                - multipleOf: 1
+                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                maxLength: 7
+                                maximum: 599
+                                minimum: 100
+                                x-kubernetes-int-or-string: true
+                              maxItems: 16
+                              minItems: 1
+                              type: array
+                              x-kubernetes-validations:
+                              - message: a range must be ascending, with the smaller
+                                  code first, as in 200-299
+                                rule: self.all(entry, [entry].all(range, string(range).size()
+                                  < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                            host:
+                              anyOf:
+                              - enum:
+                                - HOST or HOST:PORT
+                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              description: Host header. Defaults to the backend's
+                                address.
+                              maxLength: 259
+                              nullable: true
+                              type: string
+                            path:
+                              anyOf:
+                              - enum:
+                                - a path that starts with /
+                              - pattern: ^/[!-~]*$
+                              description: Path to request.
+                              maxLength: 1024
+                              type: string
+                          required:
+                          - path
+                          type: object
+                        interval:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default:
+                            5s.'
+                          maxLength: 32
+                          type: string
+                        jitterPercent:
+                          description: 'Random jitter as a percentage of the interval,
+                            to spread out checks from many sidecars. Default: 10.'
+                          maximum: 100
+                          minimum: 0
+                          type: integer
+                        mysql:
+                          description: Logs in to a MySQL or MariaDB server.
+                          nullable: true
+                          properties:
+                            user:
+                              description: 'User to log in as. Default: sidecar.'
+                              maxLength: 32
+                              pattern: ^[^\x00-\x1F\x7F]+$
+                              type: string
+                          type: object
+                        panic:
+                          description: 'Panic mode: if no healthy backend is left,
+                            uses backends that fail checks but accept connections.
+                            Default: true.'
+                          type: boolean
+                        port:
+                          description: Port to send checks to. Defaults to the backend's
+                            port.
+                          maximum: 65535
+                          minimum: 1
+                          nullable: true
+                          type: integer
+                        postgres:
+                          description: Checks that a PostgreSQL server accepts sessions,
+                            and optionally its role.
+                          nullable: true
+                          properties:
+                            database:
+                              description: Database to connect to. Defaults to the
+                                user name.
+                              maxLength: 128
+                              nullable: true
+                              pattern: ^[^\x00-\x1F\x7F]+$
+                              type: string
+                            passwordSecret:
+                              description: Secret with the password.
+                              nullable: true
+                              properties:
+                                key:
+                                  description: 'Key in the Secret that holds the password.
+                                    Default: password.'
+                                  maxLength: 253
+                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  type: string
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            role:
+                              description: Logs in and requires this role.
+                              enum:
+                              - Primary
+                              - Replica
+                              - null
+                              nullable: true
+                              type: string
+                            user:
+                              description: 'User to log in as. Default: sidecar.'
+                              maxLength: 128
+                              pattern: ^[^\x00-\x1F\x7F]+$
+                              type: string
+                          type: object
+                        redis:
+                          description: Checks that a Redis server responds, and optionally
+                            its role.
+                          nullable: true
+                          properties:
+                            passwordSecret:
+                              description: Secret with the password.
+                              nullable: true
+                              properties:
+                                key:
+                                  description: 'Key in the Secret that holds the password.
+                                    Default: password.'
+                                  maxLength: 253
+                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  type: string
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            role:
+                              description: Requires this role, as reported by ROLE.
+                              enum:
+                              - Master
+                              - Replica
+                              - null
+                              nullable: true
+                              type: string
+                            user:
+                              description: ACL user name. Defaults to `default`.
+                              maxLength: 128
+                              nullable: true
+                              pattern: ^[^\x00-\x1F\x7F]+$
+                              type: string
+                          type: object
+                          x-kubernetes-validations:
+                          - message: user needs passwordSecret
+                            rule: '!has(self.user) || has(self.passwordSecret)'
+                        timeout:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
+                          maxLength: 32
+                          type: string
+                        tls:
+                          description: TLS settings for the check, overriding backendTls.
+                          nullable: true
+                          properties:
+                            caSecret:
+                              description: Secret with the CA certificates used to
+                                verify the server. Defaults to the Mozilla root CAs.
+                              nullable: true
+                              properties:
+                                key:
+                                  description: 'Key in the Secret that holds the PEM
+                                    certificates. Default: ca.crt.'
+                                  maxLength: 253
+                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  type: string
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            clientCertificateSecret:
+                              description: Secret of type `kubernetes.io/tls` with
+                                a client certificate, for servers that require one.
+                              nullable: true
+                              properties:
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            identity:
+                              description: Mutual TLS with operator-issued identities.
+                              nullable: true
+                              properties:
+                                accounts:
+                                  description: 'ServiceAccounts that backends may
+                                    run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults
+                                    to all accounts in the Services'' namespaces.'
+                                  items:
+                                    anyOf:
+                                    - enum:
+                                      - NAMESPACE/ACCOUNT
+                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                    maxLength: 317
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                              type: object
+                            insecureSkipVerify:
+                              description: 'Disables server verification, so anyone
+                                on the path can read and modify traffic. Default:
+                                false.'
+                              type: boolean
+                            maxVersion:
+                              description: Maximum TLS version. Defaults to `TLSv1.3`.
+                              enum:
+                              - TLSv1.2
+                              - TLSv1.3
+                              type: string
+                            minVersion:
+                              description: Minimum TLS version. Defaults to `TLSv1.2`.
+                              enum:
+                              - TLSv1.2
+                              - TLSv1.3
+                              type: string
+                            serverName:
+                              description: Name to verify in the server's certificate
+                                and send as SNI. Defaults to the server's DNS name,
+                                `NAME.NAMESPACE.svc` for a Service, or the IP of a
+                                static address.
+                              maxLength: 253
+                              nullable: true
+                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              type: string
+                          type: object
+                          x-kubernetes-validations:
+                          - message: 'caSecret cannot be used with insecureSkipVerify,
+                              which disables verification: remove one of them'
+                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
+                              : false) || !has(self.caSecret)'
+                          - message: minVersion must not be newer than maxVersion
+                            rule: '!has(self.minVersion) || !has(self.maxVersion)
+                              || self.minVersion <= self.maxVersion'
+                          - message: 'identity cannot be used with caSecret, clientCertificateSecret
+                              or insecureSkipVerify: remove them'
+                            rule: '!has(self.identity) || !(has(self.caSecret) ||
+                              has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
+                              ? self.insecureSkipVerify : false))'
+                        udp:
+                          description: Sends a datagram and waits for a reply.
+                          nullable: true
+                          properties:
+                            expect:
+                              description: Expected reply prefix, as text.
+                              maxLength: 1024
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            expectHex:
+                              description: Expected reply prefix, as hex.
+                              maxLength: 2048
+                              nullable: true
+                              pattern: ^([0-9A-Fa-f]{2})+$
+                              type: string
+                            send:
+                              description: Payload to send, as text.
+                              maxLength: 1024
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            sendHex:
+                              description: Payload to send, as hex.
+                              maxLength: 2048
+                              nullable: true
+                              pattern: ^([0-9A-Fa-f]{2})+$
+                              type: string
+                          type: object
+                          x-kubernetes-validations:
+                          - message: exactly one of send and sendHex is required
+                            rule: has(self.send) != has(self.sendHex)
+                          - message: 'expect and expectHex cannot both be set: remove
+                              one of them'
+                            rule: '!has(self.expect) || !has(self.expectHex)'
+                        unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark
+                            a backend down. Default: 1.'
+                          maximum: 100
+                          minimum: 1
+                          type: integer
+                      type: object
+                      x-kubernetes-validations:
+                      - message: interval and timeout must be longer than zero
+                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')
+                          && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                      - message: 'only one of http, postgres, mysql, redis and udp
+                          is allowed: remove the others'
+                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1
+                          : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1
+                          : 0) + (has(self.udp) ? 1 : 0) <= 1'
+                      - message: 'a udp check cannot use TLS: remove tls, or use an
+                          http check'
+                        rule: '!has(self.tls) || !has(self.udp)'
+                      - message: 'checks take their identity from backendTls: remove
+                          tls.identity'
+                        rule: '!has(self.tls) || !has(self.tls.identity)'
+                    hostnames:
+                      description: Intercepts traffic to an external host such as
+                        `db.example.com` on `port`.
+                      items:
+                        anyOf:
+                        - enum:
+                          - a lowercase host name without a port or wildcard
+                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*$
+                        maxLength: 253
+                        type: string
+                      maxItems: 1
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-type: set
+                      x-kubernetes-validations:
+                      - message: 'localhost is the pod itself and cannot be captured:
+                          use another name'
+                        rule: '!(''localhost'' in self)'
+                      - message: 'an IP address bypasses name resolution and cannot
+                          be captured: use a host name'
+                        rule: self.all(name, name.matches('[a-z-]'))
+                    keepAlive:
+                      description: 'TCP keepalive: detects dead peers on idle connections.'
+                      properties:
+                        after:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Idle time before the first probe. Default:
+                            30s.'
+                          maxLength: 32
+                          type: string
+                        interval:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between unanswered probes. Default:
+                            5s.'
+                          maxLength: 32
+                          type: string
+                        probes:
+                          description: 'Number of unanswered probes that close the
+                            connection. Default: 3.'
+                          maximum: 100
+                          minimum: 1
+                          type: integer
+                      type: object
+                      x-kubernetes-validations:
+                      - message: after and interval must be longer than zero
+                        rule: '(has(self.after) ? self.after : ''30s'').matches(''[1-9]'')
+                          && (has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')'
+                    name:
+                      description: Name of the listener in logs, metrics and errors.
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    onBackendDown:
+                      description: 'How to handle open connections to a backend that
+                        is marked down. Default: Keep.'
+                      enum:
+                      - Keep
+                      - Close
+                      type: string
+                    outlierDetection:
+                      description: Passive health checks.
+                      properties:
+                        baseEjectionTime:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Duration of the first ejection. Default: 30s.'
+                          maxLength: 32
+                          type: string
+                        consecutiveErrors:
+                          description: 'Number of consecutive failures that eject
+                            a backend. Default: 5.'
+                          maximum: 1000
+                          minimum: 0
+                          type: integer
+                        maxEjectedPercent:
+                          description: 'Maximum percentage of a site''s usable backends
+                            that can be ejected, rounded down. Default: 50.'
+                          maximum: 100
+                          minimum: 0
+                          type: integer
+                        maxEjectionTime:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Maximum duration of an ejection. Default:
+                            5m.'
+                          maxLength: 32
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: baseEjectionTime must be longer than zero and at
+                          most maxEjectionTime
+                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime
+                          : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime)
+                          ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
+                          ? self.maxEjectionTime : ''5m''))'
+                    port:
+                      description: Port to listen on.
+                      maximum: 65535
+                      minimum: 1
+                      nullable: true
+                      type: integer
+                      x-kubernetes-validations:
+                      - message: 'port must not be 15470, where the sidecar serves
+                          /live, /ready and /metrics: choose another'
+                        rule: self != 15470
+                    protocol:
+                      description: Application protocol to inspect.
+                      enum:
+                      - Postgres
+                      - null
+                      nullable: true
+                      type: string
+                    proxyProtocol:
+                      description: PROXY protocol settings.
+                      properties:
+                        accept:
+                          description: 'Requires a PROXY protocol v1 or v2 header
+                            and closes connections without one. Default: false.'
+                          type: boolean
+                        send:
+                          description: PROXY protocol version to send to backends,
+                            before any TLS handshake.
+                          enum:
+                          - V1
+                          - V2
+                          - null
+                          nullable: true
+                          type: string
+                      type: object
+                    rebalance:
+                      description: When a backend joins or recovers, closes excess
+                        connections to other backends, longest idle first, so that
+                        clients reconnect.
+                      nullable: true
+                      properties:
+                        connectionsPerSecond:
+                          description: 'Maximum connections that each sidecar closes
+                            per second. Default: 1.'
+                          maximum: 1000
+                          minimum: 1
+                          type: integer
+                        quiet:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Minimum idle time before rebalancing closes
+                            a connection. Default: 5s.'
+                          maxLength: 32
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: quiet must be longer than zero
+                        rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
+                    routes:
+                      description: Routes connections by TLS server name (SNI), without
+                        terminating TLS.
+                      items:
+                        properties:
+                          backends:
+                            description: Backend sources, balanced as one set.
+                            items:
+                              properties:
+                                addresses:
+                                  description: Static addresses, `ip:port`, with ranges
+                                    such as `10.9.0.{1...4}:9000`.
+                                  items:
+                                    maxLength: 80
+                                    not:
+                                      not:
+                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: 'must be ip:port, as in 10.9.0.1:9000
+                                        or [fd00::1]:9000, or unix:/run/app.sock;
+                                        for a host name, use dns: {host, port}'
+                                      rule: self.startsWith('unix:/') || self.startsWith('[')
+                                        || self.find('.*:').findAll('[.]').size()
+                                        >= 3
+                                    - message: IPv4 octets must be 0 to 255
+                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
+                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
+                                        - 1]].all(one, one.size() < 3 || (one.size()
+                                        == 3 && one < '256')))
+                                    - message: a port must be a number from 1 to 65535
+                                      rule: '[self.find('':\\d+$'')].all(port, port
+                                        != '':0'' && (port.size() < 6 || (port.size()
+                                        == 6 && port <= '':65535'')))'
+                                    - message: 'an address must not have more than
+                                        one range: list several addresses instead'
+                                      rule: '!self.matches(''\\{.*\\{'')'
+                                    - message: a range must be ascending, with the
+                                        smaller number first as in {1...4}, and expand
+                                        to at most 1024 addresses
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
+                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
+                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
+                                        < 1024)))'
+                                    - message: must be a valid IPv6 address, as in
+                                        [fd00::1]:9000
+                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
+                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
+                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
+                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
+                                        gaps.size() == 0 ? g.size() + (g[g.size()
+                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
+                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
+                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
+                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                  maxItems: 16
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                dns:
+                                  description: The addresses of a DNS name, re-resolved
+                                    when its TTL expires.
+                                  nullable: true
+                                  properties:
+                                    groupBy:
+                                      description: How addresses are grouped into
+                                        backends. Defaults to `Address`.
+                                      enum:
+                                      - Address
+                                      - ReverseName
+                                      type: string
+                                    host:
+                                      anyOf:
+                                      - enum:
+                                        - a host name alone
+                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
+                                      maxLength: 253
+                                      type: string
+                                    port:
+                                      description: Port to use with each address.
+                                      maximum: 65535
+                                      minimum: 1
+                                      type: integer
+                                    record:
+                                      description: Record type. Defaults to `Addresses`.
+                                      enum:
+                                      - Addresses
+                                      - Srv
+                                      type: string
+                                    refresh:
+                                      anyOf:
+                                      - enum:
+                                        - 1500ms, 5s, 1h30m...
+                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless
+                                        of the TTL. Defaults to `5m`.
+                                      maxLength: 32
+                                      nullable: true
+                                      type: string
+                                  required:
+                                  - host
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: 'port is required for address records,
+                                      and must be left out with record: Srv'
+                                    rule: has(self.port) != (has(self.record) && self.record
+                                      == 'Srv')
+                                service:
+                                  description: The endpoints of a Kubernetes Service.
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      anyOf:
+                                      - enum:
+                                        - NAME alone, with the namespace in its own
+                                          field
+                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`,
+                                        without its namespace or domain.
+                                      maxLength: 63
+                                      type: string
+                                    namespace:
+                                      description: Namespace of the Service. Defaults
+                                        to the policy's namespace.
+                                      maxLength: 63
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    port:
+                                      anyOf:
+                                      - {}
+                                      - {}
+                                      description: Number or name of the Service port
+                                        (not the target port). Defaults to the Service's
+                                        only port.
+                                      maxLength: 63
+                                      maximum: 65535
+                                      minimum: 1
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      x-kubernetes-int-or-string: true
+                                  required:
+                                  - name
+                                  - namespace
+                                  type: object
+                                weight:
+                                  description: 'Weight of each backend from this source,
+                                    relative to the other backends of the site. Default:
+                                    1.'
+                                  maximum: 1000
+                                  minimum: 0
+                                  type: integer
+                              type: object
+                              x-kubernetes-validations:
+                              - message: exactly one of service, addresses and dns
+                                  is required
+                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
+                                  set)'
+                            maxItems: 4
+                            minItems: 1
+                            type: array
+                          name:
+                            description: Name of the route in logs and metrics.
+                            maxLength: 63
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            type: string
+                            x-kubernetes-validations:
+                            - message: '"all" is reserved for connections without
+                                a route: choose another name'
+                              rule: self != 'all'
+                          serverNames:
+                            description: Server names to match, such as `a.example.com`,
+                              or `*.example.com` for all subdomains.
+                            items:
+                              maxLength: 253
+                              pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
+                              type: string
+                            maxItems: 16
+                            minItems: 1
+                            type: array
+                            x-kubernetes-list-type: set
+                        required:
+                        - backends
+                        - name
+                        - serverNames
+                        type: object
+                      maxItems: 16
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - name
+                      x-kubernetes-list-type: map
+                    service:
+                      description: 'Intercepts traffic to a Service: its DNS names
+                        resolve to this listener, so application URLs need not change.'
+                      nullable: true
+                      properties:
+                        name:
+                          anyOf:
+                          - enum:
+                            - NAME alone, with the namespace in its own field
+                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without
+                            its namespace or domain.
+                          maxLength: 63
+                          type: string
+                        namespace:
+                          description: Namespace of the Service. Defaults to the policy's
+                            namespace.
+                          maxLength: 63
+                          nullable: true
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          type: string
+                        port:
+                          anyOf:
+                          - {}
+                          - {}
+                          description: Number or name of the Service port (not the
+                            target port). Defaults to the Service's only port.
+                          maxLength: 63
+                          maximum: 65535
+                          minimum: 1
+                          nullable: true
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          x-kubernetes-int-or-string: true
+                      required:
+                      - name
+                      - namespace
+                      type: object
+                    sites:
+                      description: Sites in failover order, instead of `backends`.
+                      items:
+                        properties:
+                          backends:
+                            description: Backend sources, balanced as one set.
+                            items:
+                              properties:
+                                addresses:
+                                  description: Static addresses, `ip:port`, with ranges
+                                    such as `10.9.0.{1...4}:9000`.
+                                  items:
+                                    maxLength: 80
+                                    not:
+                                      not:
+                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: 'must be ip:port, as in 10.9.0.1:9000
+                                        or [fd00::1]:9000, or unix:/run/app.sock;
+                                        for a host name, use dns: {host, port}'
+                                      rule: self.startsWith('unix:/') || self.startsWith('[')
+                                        || self.find('.*:').findAll('[.]').size()
+                                        >= 3
+                                    - message: IPv4 octets must be 0 to 255
+                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
+                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
+                                        - 1]].all(one, one.size() < 3 || (one.size()
+                                        == 3 && one < '256')))
+                                    - message: a port must be a number from 1 to 65535
+                                      rule: '[self.find('':\\d+$'')].all(port, port
+                                        != '':0'' && (port.size() < 6 || (port.size()
+                                        == 6 && port <= '':65535'')))'
+                                    - message: 'an address must not have more than
+                                        one range: list several addresses instead'
+                                      rule: '!self.matches(''\\{.*\\{'')'
+                                    - message: a range must be ascending, with the
+                                        smaller number first as in {1...4}, and expand
+                                        to at most 1024 addresses
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
+                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
+                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
+                                        < 1024)))'
+                                    - message: must be a valid IPv6 address, as in
+                                        [fd00::1]:9000
+                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
+                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
+                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
+                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
+                                        gaps.size() == 0 ? g.size() + (g[g.size()
+                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
+                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
+                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
+                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                  maxItems: 16
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                dns:
+                                  description: The addresses of a DNS name, re-resolved
+                                    when its TTL expires.
+                                  nullable: true
+                                  properties:
+                                    groupBy:
+                                      description: How addresses are grouped into
+                                        backends. Defaults to `Address`.
+                                      enum:
+                                      - Address
+                                      - ReverseName
+                                      type: string
+                                    host:
+                                      anyOf:
+                                      - enum:
+                                        - a host name alone
+                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
+                                      maxLength: 253
+                                      type: string
+                                    port:
+                                      description: Port to use with each address.
+                                      maximum: 65535
+                                      minimum: 1
+                                      type: integer
+                                    record:
+                                      description: Record type. Defaults to `Addresses`.
+                                      enum:
+                                      - Addresses
+                                      - Srv
+                                      type: string
+                                    refresh:
+                                      anyOf:
+                                      - enum:
+                                        - 1500ms, 5s, 1h30m...
+                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless
+                                        of the TTL. Defaults to `5m`.
+                                      maxLength: 32
+                                      nullable: true
+                                      type: string
+                                  required:
+                                  - host
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: 'port is required for address records,
+                                      and must be left out with record: Srv'
+                                    rule: has(self.port) != (has(self.record) && self.record
+                                      == 'Srv')
+                                service:
+                                  description: The endpoints of a Kubernetes Service.
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      anyOf:
+                                      - enum:
+                                        - NAME alone, with the namespace in its own
+                                          field
+                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`,
+                                        without its namespace or domain.
+                                      maxLength: 63
+                                      type: string
+                                    namespace:
+                                      description: Namespace of the Service. Defaults
+                                        to the policy's namespace.
+                                      maxLength: 63
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    port:
+                                      anyOf:
+                                      - {}
+                                      - {}
+                                      description: Number or name of the Service port
+                                        (not the target port). Defaults to the Service's
+                                        only port.
+                                      maxLength: 63
+                                      maximum: 65535
+                                      minimum: 1
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      x-kubernetes-int-or-string: true
+                                  required:
+                                  - name
+                                  - namespace
+                                  type: object
+                                weight:
+                                  description: 'Weight of each backend from this source,
+                                    relative to the other backends of the site. Default:
+                                    1.'
+                                  maximum: 1000
+                                  minimum: 0
+                                  type: integer
+                              type: object
+                              x-kubernetes-validations:
+                              - message: exactly one of service, addresses and dns
+                                  is required
+                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
+                                  set)'
+                            maxItems: 4
+                            minItems: 1
+                            type: array
+                          name:
+                            description: Name of the site in logs and metrics.
+                            maxLength: 63
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            type: string
+                            x-kubernetes-validations:
+                            - message: '"all" is reserved for listeners without sites:
+                                choose another name'
+                              rule: self != 'all'
+                        required:
+                        - backends
+                        - name
+                        type: object
+                      maxItems: 8
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - name
+                      x-kubernetes-list-type: map
+                    slowStart:
+                      anyOf:
+                      - enum:
+                        - 1500ms, 5s, 1h30m...
+                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      description: Time over which a new or recovered backend ramps
+                        up from 10% to its full share of new connections.
+                      maxLength: 32
+                      nullable: true
+                      type: string
+                    timeouts:
+                      description: Connection timeouts.
+                      properties:
+                        connect:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for connecting to a backend, including
+                            TLS. Default: 5s.'
+                          maxLength: 32
+                          type: string
+                        idle:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Closes a connection with no traffic in either
+                            direction for this long. Default: 1h.'
+                          maxLength: 32
+                          type: string
+                        user:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection
+                            if sent data is unacknowledged for this long because the
+                            peer is dead or not reading.
+                          maxLength: 32
+                          nullable: true
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: connect and user must be longer than zero
+                        rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'')
+                          && (!has(self.user) || self.user.matches(''[1-9]''))'
+                    tls:
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            clientCa:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              clientCa:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Terminates client TLS.
+                      nullable: true
+                      properties:
+                        certificateSecret:
+                          description: Secret of type `kubernetes.io/tls`, such as
+                            one from cert-manager.
+                          nullable: true
+                          properties:
+                            name:
+                              description: Name of the Secret.
+                              maxLength: 253
+                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              type: string
+                          required:
+                          - name
+                          type: object
+                        clientCa:
+                          description: Requests client certificates (mutual TLS).
+                          nullable: true
+                          properties:
+                            mode:
+                              description: 'Required rejects clients without a certificate;
+                                Optional accepts them. Default: Required.'
+                              enum:
+                              - Required
+                              - Optional
+                              type: string
+                            secret:
+                              description: Secret with the CA certificates used to
+                                verify clients.
+                              properties:
+                                key:
+                                  description: 'Key in the Secret that holds the PEM
+                                    certificates. Default: ca.crt.'
+                                  maxLength: 253
+                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  type: string
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                          required:
+                          - secret
+                          type: object
+                        identity:
+                          description: Uses the sidecar's operator-issued identity
+                            as the certificate.
+                          nullable: true
+                          properties:
+                            accounts:
+                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
+                                or `NAMESPACE/*` for a whole namespace.'
+                              items:
+                                anyOf:
+                                - enum:
+                                  - NAMESPACE/ACCOUNT
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                maxLength: 317
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              type: array
+                          required:
+                          - accounts
+                          type: object
+                        minVersion:
+                          description: Minimum TLS version. Defaults to `TLSv1.2`.
+                          enum:
+                          - TLSv1.2
+                          - TLSv1.3
+                          type: string
+                        plainText:
+                          description: How to handle clients that do not request TLS.
+                            Defaults to `Refuse`.
+                          enum:
+                          - Refuse
+                          - Allow
+                          type: string
+                        selfSigned:
+                          description: Uses a self-signed certificate that each sidecar
+                            generates at startup.
+                          nullable: true
+                          properties:
+                            hosts:
+                              description: Host names and IP addresses to include
+                                in the certificate.
+                              items:
+                                maxLength: 253
+                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                type: string
+                              maxItems: 16
+                              minItems: 1
+                              type: array
+                          required:
+                          - hosts
+                          type: object
+                        startTls:
+                          description: Lets clients negotiate TLS within their protocol.
+                          enum:
+                          - Postgres
+                          - null
+                          nullable: true
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: exactly one of certificateSecret, selfSigned and
+                          identity is required
+                        rule: '[has(self.certificateSecret), has(self.selfSigned),
+                          has(self.identity)].exists_one(set, set)'
+                      - message: 'clientCa cannot be used with identity, whose accounts
+                          define the allowed clients: remove clientCa'
+                        rule: '!has(self.identity) || !has(self.clientCa)'
+                    trafficDistribution:
+                      description: 'Whether to prefer backends in the pod''s zone.
+                        Default: Auto.'
+                      enum:
+                      - Auto
+                      - PreferSameZone
+                      - None
+                      type: string
+                  required:
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: port is required, unless address is a Unix socket, which
+                      has none
+                    rule: 'has(self.service) || has(self.port) != (has(self.address)
+                      ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
+                  - message: 'address cannot be set with service or hostnames, because
+                      it is assigned per pod: remove address'
+                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address)
+                      ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                  - message: 'a listener with service uses that Service''s names and
+                      port: remove hostnames and port'
+                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                  - message: 'plainText needs startTls: set it too, or remove plainText'
+                    rule: '!has(self.tls) || !has(self.tls.plainText) || self.tls.plainText
+                      == ''Refuse'' || has(self.tls.startTls)'
+                  - message: 'rebalance cannot be used with balance: SourceHash, which
+                      pins each client to a backend'
+                    rule: '!has(self.rebalance) || (has(self.balance) ? self.balance
+                      : ''LeastConnections'') != ''SourceHash'''
+                  - message: 'a server name must not be in two routes: keep it in
+                      one of them'
+                    rule: '!has(self.routes) || self.routes.all(r, r.serverNames.all(n,
+                      self.routes.exists_one(q, n in q.serverNames)))'
+                  - message: 'health.udp is only for udp listeners: use http, postgres,
+                      mysql or redis, or a connect check'
+                    rule: '!(has(self.health) && has(self.health.udp))'
+                  - message: 'backends cannot be used with sites: move the backends
+                      into a site'
+                    rule: '!has(self.sites) || !(!has(self.backends) || has(self.backends))
+                      || size((has(self.backends) ? self.backends : [])) == 0'
+                  - message: sites, backends or routes are required
+                    rule: 'has(self.routes) || has(self.sites) || has(self.service)
+                      || has(self.hostnames) || size((has(self.backends) ? self.backends
+                      : [])) > 0'
+                  - message: backendTls.identity.accounts is required for backends
+                      given by addresses or dns
+                    rule: '!has(self.backendTls) || !has(self.backendTls.identity)
+                      || has(self.backendTls.identity.accounts) || (has(self.sites)
+                      ? self.sites.all(s, s.backends.all(b, has(b.service))) : (has(self.backends)
+                      ? self.backends : []).all(b, has(b.service)))'
+                  - message: 'routes cannot be used with tls, backendTls, protocol
+                      or rebalance: remove these, or routes'
+                    rule: '!has(self.routes) || !(has(self.tls) || has(self.backendTls)
+                      || has(self.protocol) || has(self.rebalance))'
+                maxItems: 16
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+                x-kubernetes-validations:
+                - message: 'two listeners must not have the same address and port:
+                    change one of them'
+                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b,
+                    !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port)
+                    ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'')
+                    == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address)
+                    ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address)
+                    ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address)
+                    ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address :
+                    ''127.0.0.1''))))'
+                - message: 'two listeners must not capture the same name and port:
+                    remove one of them'
+                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service)
+                    && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
+                    has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+              udp:
+                description: UDP listeners that the sidecar opens for the application.
+                  Each client's datagrams are proxied to one backend.
+                items:
+                  properties:
+                    accessLog:
+                      description: Logs one line to standard output when a session
+                        ends.
+                      nullable: true
+                      properties:
+                        errorsOnly:
+                          description: Logs only connections and sessions that ended
+                            abnormally.
+                          type: boolean
+                        format:
+                          description: 'Log format. Default: Json.'
+                          enum:
+                          - Json
+                          - Text
+                          type: string
+                        sampleOneIn:
+                          description: 'Logs one in this many connections or sessions,
+                            chosen at random. Default: 1.'
+                          maximum: 1000000
+                          minimum: 1
+                          type: integer
+                      type: object
+                    address:
+                      anyOf:
+                      - enum:
+                        - an IP address without a port, such as 0.0.0.0
+                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
+                      description: 'IP address to listen on. Default: 127.0.0.1.'
+                      maxLength: 15
+                      type: string
+                    backends:
+                      description: Backend sources, balanced as one set. Defaults
+                        to the captured Service or host.
+                      items:
+                        properties:
+                          addresses:
+                            description: Static addresses, `ip:port`, with ranges
+                              such as `10.9.0.{1...4}:9000`.
+                            items:
+                              maxLength: 80
+                              not:
+                                not:
+                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                              type: string
+                              x-kubernetes-validations:
+                              - message: 'must be ip:port, as in 10.9.0.1:9000 or
+                                  [fd00::1]:9000, or unix:/run/app.sock; for a host
+                                  name, use dns: {host, port}'
+                                rule: self.startsWith('unix:/') || self.startsWith('[')
+                                  || self.find('.*:').findAll('[.]').size() >= 3
+                              - message: IPv4 octets must be 0 to 255
+                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
+                                  n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
+                                  - 1]].all(one, one.size() < 3 || (one.size() ==
+                                  3 && one < '256')))
+                              - message: a port must be a number from 1 to 65535
+                                rule: '[self.find('':\\d+$'')].all(port, port != '':0''
+                                  && (port.size() < 6 || (port.size() == 6 && port
+                                  <= '':65535'')))'
+                              - message: 'an address must not have more than one range:
+                                  list several addresses instead'
+                                rule: '!self.matches(''\\{.*\\{'')'
+                              - message: a range must be ascending, with the smaller
+                                  number first as in {1...4}, and expand to at most
+                                  1024 addresses
+                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
+                                  n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
+                                  && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
+                                  < 1024)))'
+                              - message: must be a valid IPv6 address, as in [fd00::1]:9000
+                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
+                                  g.size() > 3 && (g[0] != ''['' || g[1] == '''')
+                                  && (g[g.size() - 2] != '']'' || g[g.size() - 3]
+                                  == '''') && [self.findAll(''::+'')].all(gaps, gaps.size()
+                                  == 0 ? g.size() + (g[g.size() - 2].size() > 5 ?
+                                  1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::''
+                                  && g.size() + (g[g.size() - 2].size() > 5 ? 1 :
+                                  0) <= (g[0] == ''['' || g[g.size() - 2] == '']''
+                                  ? 10 : 9)))'
+                            maxItems: 16
+                            minItems: 1
+                            nullable: true
+                            type: array
+                          dns:
+                            description: The addresses of a DNS name, re-resolved
+                              when its TTL expires.
+                            nullable: true
+                            properties:
+                              groupBy:
+                                description: How addresses are grouped into backends.
+                                  Defaults to `Address`.
+                                enum:
+                                - Address
+                                - ReverseName
+                                type: string
+                              host:
+                                anyOf:
+                                - enum:
+                                  - a host name alone
+                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
+                                maxLength: 253
+                                type: string
+                              port:
+                                description: Port to use with each address.
+                                maximum: 65535
+                                minimum: 1
+                                type: integer
+                              record:
+                                description: Record type. Defaults to `Addresses`.
+                                enum:
+                                - Addresses
+                                - Srv
+                                type: string
+                              refresh:
+                                anyOf:
+                                - enum:
+                                  - 1500ms, 5s, 1h30m...
+                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless
+                                  of the TTL. Defaults to `5m`.
+                                maxLength: 32
+                                nullable: true
+                                type: string
+                            required:
+                            - host
+                            type: object
+                            x-kubernetes-validations:
+                            - message: 'port is required for address records, and
+                                must be left out with record: Srv'
+                              rule: has(self.port) != (has(self.record) && self.record
+                                == 'Srv')
+                          service:
+                            description: The endpoints of a Kubernetes Service.
+                            nullable: true
+                            properties:
+                              name:
+                                anyOf:
+                                - enum:
+                                  - NAME alone, with the namespace in its own field
+                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without
+                                  its namespace or domain.
+                                maxLength: 63
+                                type: string
+                              namespace:
+                                description: Namespace of the Service. Defaults to
+                                  the policy's namespace.
+                                maxLength: 63
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                type: string
+                              port:
+                                anyOf:
+                                - {}
+                                - {}
+                                description: Number or name of the Service port (not
+                                  the target port). Defaults to the Service's only
+                                  port.
+                                maxLength: 63
+                                maximum: 65535
+                                minimum: 1
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                x-kubernetes-int-or-string: true
+                            required:
+                            - name
+                            - namespace
+                            type: object
+                          weight:
+                            description: 'Weight of each backend from this source,
+                              relative to the other backends of the site. Default:
+                              1.'
+                            maximum: 1000
+                            minimum: 0
+                            type: integer
+                        type: object
+                        x-kubernetes-validations:
+                        - message: exactly one of service, addresses and dns is required
+                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
+                            set)'
+                      maxItems: 16
+                      minItems: 1
+                      type: array
+                    balance:
+                      description: 'Load balancing algorithm for client sessions.
+                        Default: LeastConnections.'
+                      enum:
+                      - LeastConnections
+                      - TwoChoices
+                      - RoundRobin
+                      - Random
+                      - SourceHash
+                      type: string
+                    health:
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            tls:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              tls:
+                                not: {}
+                      description: 'Active health checks for each backend: a datagram,
+                        or a TCP or HTTP check on `port`.'
+                      nullable: true
+                      properties:
+                        enabled:
+                          description: 'Enables active health checks. Default: true.'
+                          type: boolean
+                        healthyThreshold:
+                          description: 'Number of consecutive successful checks that
+                            mark a backend up. Default: 1.'
+                          maximum: 100
+                          minimum: 1
+                          type: integer
+                        http:
+                          description: Sends an HTTP GET, often to another port. See
+                            the policy reference.
                           nullable: true
                           properties:
                             expectedStatuses:
@@ -12740,13 +16562,19 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default:
+                            5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
+                          description: 'Random jitter as a percentage of the interval,
+                            to spread out checks from many sidecars. Default: 10.'
                           maximum: 100
                           minimum: 0
                           type: integer
                         mysql:
+                          description: Logs in to a MySQL or MariaDB server. See the
+                            policy reference.
                           nullable: true
                           properties:
                             user:
@@ -12755,13 +16583,20 @@ spec:
                               type: string
                           type: object
                         panic:
+                          description: 'Panic mode: if no healthy backend is left,
+                            uses backends that fail checks but accept connections.
+                            Default: true.'
                           type: boolean
                         port:
+                          description: Port to send checks to. Defaults to the backend's
+                            port.
                           maximum: 65535
                           minimum: 1
                           nullable: true
                           type: integer
                         postgres:
+                          description: Checks that a PostgreSQL server accepts sessions,
+                            and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             database:
@@ -12796,6 +16631,8 @@ spec:
                               type: string
                           type: object
                         redis:
+                          description: Checks that a Redis server responds, and optionally
+                            its role. See the policy reference.
                           nullable: true
                           properties:
                             passwordSecret:
@@ -12833,9 +16670,12 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
+                          description: TLS settings for the check, overriding backendTls.
+                            See the policy reference.
                           nullable: true
                           properties:
                             caSecret:
@@ -12910,24 +16750,29 @@ spec:
                               has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                               ? self.insecureSkipVerify : false))'
                         udp:
+                          description: Sends a datagram and waits for a reply.
                           nullable: true
                           properties:
                             expect:
+                              description: Expected reply prefix, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
+                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
+                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
+                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -12940,6 +16785,8 @@ spec:
                               one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark
+                            a backend down. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -12980,300 +16827,24 @@ spec:
                       - message: 'an IP address bypasses name resolution and cannot
                           be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
-                    keepAlive:
-                      description: 'TCP keepalive: detects dead peers on idle connections.
-                        See the policy reference.'
-                      properties:
-                        after:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        interval:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        probes:
-                          maximum: 100
-                          minimum: 1
-                          type: integer
-                      type: object
-                      x-kubernetes-validations:
-                      - message: after and interval must be longer than zero
-                        rule: '(has(self.after) ? self.after : ''30s'').matches(''[1-9]'')
-                          && (has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')'
+                    maxSessions:
+                      description: 'Maximum concurrent sessions. Default: 16384.'
+                      maximum: 1048576
+                      minimum: 1
+                      type: integer
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
-                    onBackendDown:
-                      description: 'How to handle open connections to a backend that
-                        is marked down. Default: Keep.'
-                      enum:
-                      - Keep
-                      - Close
-                      type: string
-                    outlierDetection:
-                      description: Passive health checks. Fields as in spec.http.outlierDetection.
-                      properties:
-                        baseEjectionTime:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        consecutiveErrors:
-                          maximum: 1000
-                          minimum: 0
-                          type: integer
-                        maxEjectedPercent:
-                          maximum: 100
-                          minimum: 0
-                          type: integer
-                        maxEjectionTime:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                      type: object
-                      x-kubernetes-validations:
-                      - message: baseEjectionTime must be longer than zero and at
-                          most maxEjectionTime
-                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime
-                          : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime)
-                          ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
-                          ? self.maxEjectionTime : ''5m''))'
                     port:
                       description: Port to listen on.
                       maximum: 65535
                       minimum: 1
-                      nullable: true
                       type: integer
-                      x-kubernetes-validations:
-                      - message: 'port must not be 15470, where the sidecar serves
-                          /live, /ready and /metrics: choose another'
-                        rule: self != 15470
-                    protocol:
-                      description: Application protocol to inspect.
-                      enum:
-                      - Postgres
-                      - null
-                      nullable: true
-                      type: string
-                    proxyProtocol:
-                      description: PROXY protocol settings. See the policy reference.
-                      properties:
-                        accept:
-                          type: boolean
-                        send:
-                          enum:
-                          - V1
-                          - V2
-                          - null
-                          nullable: true
-                          type: string
-                      type: object
-                    rebalance:
-                      description: When a backend joins or recovers, closes excess
-                        connections to other backends, longest idle first, so that
-                        clients reconnect. See the policy reference.
-                      nullable: true
-                      properties:
-                        connectionsPerSecond:
-                          maximum: 1000
-                          minimum: 1
-                          type: integer
-                        quiet:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                      type: object
-                      x-kubernetes-validations:
-                      - message: quiet must be longer than zero
-                        rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
-                    routes:
-                      description: Routes connections by TLS server name (SNI), without
-                        terminating TLS. See the policy reference.
-                      items:
-                        properties:
-                          backends:
-                            items:
-                              properties:
-                                addresses:
-                                  items:
-                                    maxLength: 80
-                                    not:
-                                      not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
-                                    type: string
-                                    x-kubernetes-validations:
-                                    - message: 'must be ip:port, as in 10.9.0.1:9000
-                                        or [fd00::1]:9000, or unix:/run/app.sock;
-                                        for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
-                                    - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
-                                    - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
-                                    - message: 'an address must not have more than
-                                        one range: list several addresses instead'
-                                      rule: '!self.matches(''\\{.*\\{'')'
-                                    - message: a range must be ascending, with the
-                                        smaller number first as in {1...4}, and expand
-                                        to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
-                                    - message: must be a valid IPv6 address, as in
-                                        [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
-                                  maxItems: 16
-                                  minItems: 1
-                                  nullable: true
-                                  type: array
-                                dns:
-                                  nullable: true
-                                  properties:
-                                    groupBy:
-                                      enum:
-                                      - Address
-                                      - ReverseName
-                                      type: string
-                                    host:
-                                      anyOf:
-                                      - enum:
-                                        - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                      maxLength: 253
-                                      type: string
-                                    port:
-                                      maximum: 65535
-                                      minimum: 1
-                                      type: integer
-                                    record:
-                                      enum:
-                                      - Addresses
-                                      - Srv
-                                      type: string
-                                    refresh:
-                                      anyOf:
-                                      - enum:
-                                        - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                      maxLength: 32
-                                      nullable: true
-                                      type: string
-                                  required:
-                                  - host
-                                  type: object
-                                  x-kubernetes-validations:
-                                  - message: 'port is required for address records,
-                                      and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
-                                service:
-                                  nullable: true
-                                  properties:
-                                    name:
-                                      anyOf:
-                                      - enum:
-                                        - NAME alone, with the namespace in its own
-                                          field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      maxLength: 63
-                                      type: string
-                                    namespace:
-                                      maxLength: 63
-                                      nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      type: string
-                                    port:
-                                      anyOf:
-                                      - {}
-                                      - {}
-                                      maxLength: 63
-                                      maximum: 65535
-                                      minimum: 1
-                                      nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      x-kubernetes-int-or-string: true
-                                  required:
-                                  - name
-                                  - namespace
-                                  type: object
-                                weight:
-                                  maximum: 1000
-                                  minimum: 0
-                                  type: integer
-                              type: object
-                              x-kubernetes-validations:
-                              - message: exactly one of service, addresses and dns
-                                  is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
-                            maxItems: 4
-                            minItems: 1
-                            type: array
-                          name:
-                            maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                            type: string
-                            x-kubernetes-validations:
-                            - message: '"all" is reserved for connections without
-                                a route: choose another name'
-                              rule: self != 'all'
-                          serverNames:
-                            items:
-                              maxLength: 253
-                              pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
-                              type: string
-                            maxItems: 16
-                            minItems: 1
-                            type: array
-                            x-kubernetes-list-type: set
-                        required:
-                        - backends
-                        - name
-                        - serverNames
-                        type: object
-                      maxItems: 16
-                      minItems: 1
-                      type: array
-                      x-kubernetes-list-map-keys:
-                      - name
-                      x-kubernetes-list-type: map
                     service:
                       description: 'Intercepts traffic to a Service: its DNS names
-                        resolve to this listener, so application URLs need not change.
-                        Fields as in spec.http.service.'
+                        resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -13281,9 +16852,13 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without
+                            its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's
+                            namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -13292,6 +16867,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the
+                            target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -13302,6 +16879,18 @@ spec:
                       - name
                       - namespace
                       type: object
+                    sessionTimeout:
+                      anyOf:
+                      - enum:
+                        - 1500ms, 5s, 1h30m...
+                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      description: 'Idle timeout of a session, which pins a client''s
+                        datagrams to one backend. Default: 1m.'
+                      maxLength: 32
+                      type: string
+                      x-kubernetes-validations:
+                      - message: sessionTimeout must be longer than zero
+                        rule: self.matches('[1-9]')
                     sites:
                       description: Sites in failover order, instead of `backends`.
                         See the policy reference.
@@ -13459,922 +17048,9 @@ spec:
                       x-kubernetes-list-map-keys:
                       - name
                       x-kubernetes-list-type: map
-                    slowStart:
-                      anyOf:
-                      - enum:
-                        - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                      description: Time over which a new or recovered backend ramps
-                        up from 10% to its full share of new connections.
-                      maxLength: 32
-                      nullable: true
-                      type: string
-                    timeouts:
-                      description: Connection timeouts. See the policy reference.
-                      properties:
-                        connect:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        idle:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        user:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          nullable: true
-                          type: string
-                      type: object
-                      x-kubernetes-validations:
-                      - message: connect and user must be longer than zero
-                        rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'')
-                          && (!has(self.user) || self.user.matches(''[1-9]''))'
-                    tls:
-                      allOf:
-                      - anyOf:
-                        - properties:
-                            clientCa:
-                              enum:
-                              - 'any but empty: set or remove this key'
-                        - not:
-                            properties:
-                              clientCa:
-                                not: {}
-                      - anyOf:
-                        - properties:
-                            identity:
-                              enum:
-                              - 'any but empty: set or remove this key'
-                        - not:
-                            properties:
-                              identity:
-                                not: {}
-                      description: Terminates client TLS.
-                      nullable: true
-                      properties:
-                        certificateSecret:
-                          description: Secret of type `kubernetes.io/tls`, such as
-                            one from cert-manager.
-                          nullable: true
-                          properties:
-                            name:
-                              maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                              type: string
-                          required:
-                          - name
-                          type: object
-                        clientCa:
-                          description: Requests client certificates (mutual TLS).
-                            Fields as in spec.http.tls.clientCa.
-                          nullable: true
-                          properties:
-                            mode:
-                              enum:
-                              - Required
-                              - Optional
-                              type: string
-                            secret:
-                              properties:
-                                key:
-                                  maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
-                                  type: string
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                          required:
-                          - secret
-                          type: object
-                        identity:
-                          description: Uses the sidecar's operator-issued identity
-                            as the certificate. Fields as in spec.http.tls.identity.
-                          nullable: true
-                          properties:
-                            accounts:
-                              items:
-                                anyOf:
-                                - enum:
-                                  - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
-                                maxLength: 317
-                                type: string
-                              maxItems: 64
-                              minItems: 1
-                              type: array
-                          required:
-                          - accounts
-                          type: object
-                        minVersion:
-                          description: Minimum TLS version. Defaults to `TLSv1.2`.
-                          enum:
-                          - TLSv1.2
-                          - TLSv1.3
-                          type: string
-                        plainText:
-                          description: How to handle clients that do not request TLS.
-                            Defaults to `Refuse`.
-                          enum:
-                          - Refuse
-                          - Allow
-                          type: string
-                        selfSigned:
-                          description: Uses a self-signed certificate that each sidecar
-                            generates at startup. Fields as in spec.http.tls.selfSigned.
-                          nullable: true
-                          properties:
-                            hosts:
-                              items:
-                                maxLength: 253
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                type: string
-                              maxItems: 16
-                              minItems: 1
-                              type: array
-                          required:
-                          - hosts
-                          type: object
-                        startTls:
-                          description: Lets clients negotiate TLS within their protocol.
-                          enum:
-                          - Postgres
-                          - null
-                          nullable: true
-                          type: string
-                      type: object
-                      x-kubernetes-validations:
-                      - message: exactly one of certificateSecret, selfSigned and
-                          identity is required
-                        rule: '[has(self.certificateSecret), has(self.selfSigned),
-                          has(self.identity)].exists_one(set, set)'
-                      - message: 'clientCa cannot be used with identity, whose accounts
-                          define the allowed clients: remove clientCa'
-                        rule: '!has(self.identity) || !has(self.clientCa)'
                     trafficDistribution:
                       description: 'Whether to prefer backends in the pod''s zone.
                         Default: Auto.'
-                      enum:
-                      - Auto
-                      - PreferSameZone
-                      - None
-                      type: string
-                  required:
-                  - name
-                  type: object
-                  x-kubernetes-validations:
-                  - message: port is required, unless address is a Unix socket, which
-                      has none
-                    rule: 'has(self.service) || has(self.port) != (has(self.address)
-                      ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
-                  - message: 'address cannot be set with service or hostnames, because
-                      it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address)
-                      ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
-                  - message: 'a listener with service uses that Service''s names and
-                      port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
-                  - message: 'plainText needs startTls: set it too, or remove plainText'
-                    rule: '!has(self.tls) || !has(self.tls.plainText) || self.tls.plainText
-                      == ''Refuse'' || has(self.tls.startTls)'
-                  - message: 'rebalance cannot be used with balance: SourceHash, which
-                      pins each client to a backend'
-                    rule: '!has(self.rebalance) || (has(self.balance) ? self.balance
-                      : ''LeastConnections'') != ''SourceHash'''
-                  - message: 'a server name must not be in two routes: keep it in
-                      one of them'
-                    rule: '!has(self.routes) || self.routes.all(r, r.serverNames.all(n,
-                      self.routes.exists_one(q, n in q.serverNames)))'
-                  - message: 'health.udp is only for udp listeners: use http, postgres,
-                      mysql or redis, or a connect check'
-                    rule: '!(has(self.health) && has(self.health.udp))'
-                  - message: 'backends cannot be used with sites: move the backends
-                      into a site'
-                    rule: '!has(self.sites) || !(!has(self.backends) || has(self.backends))
-                      || size((has(self.backends) ? self.backends : [])) == 0'
-                  - message: sites, backends or routes are required
-                    rule: 'has(self.routes) || has(self.sites) || has(self.service)
-                      || has(self.hostnames) || size((has(self.backends) ? self.backends
-                      : [])) > 0'
-                  - message: backendTls.identity.accounts is required for backends
-                      given by addresses or dns
-                    rule: '!has(self.backendTls) || !has(self.backendTls.identity)
-                      || has(self.backendTls.identity.accounts) || (has(self.sites)
-                      ? self.sites.all(s, s.backends.all(b, has(b.service))) : (has(self.backends)
-                      ? self.backends : []).all(b, has(b.service)))'
-                  - message: 'routes cannot be used with tls, backendTls, protocol
-                      or rebalance: remove these, or routes'
-                    rule: '!has(self.routes) || !(has(self.tls) || has(self.backendTls)
-                      || has(self.protocol) || has(self.rebalance))'
-                maxItems: 16
-                type: array
-                x-kubernetes-list-map-keys:
-                - name
-                x-kubernetes-list-type: map
-                x-kubernetes-validations:
-                - message: 'two listeners must not have the same address and port:
-                    change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b,
-                    !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port)
-                    ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'')
-                    == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address)
-                    ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address)
-                    ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address)
-                    ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address :
-                    ''127.0.0.1''))))'
-                - message: 'two listeners must not capture the same name and port:
-                    remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service)
-                    && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
-                    has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
-              udp:
-                description: UDP listeners that the sidecar opens for the application.
-                  Each client's datagrams are proxied to one backend. See the policy
-                  reference.
-                items:
-                  properties:
-                    accessLog:
-                      nullable: true
-                      properties:
-                        errorsOnly:
-                          type: boolean
-                        format:
-                          enum:
-                          - Json
-                          - Text
-                          type: string
-                        sampleOneIn:
-                          maximum: 1000000
-                          minimum: 1
-                          type: integer
-                      type: object
-                    address:
-                      anyOf:
-                      - enum:
-                        - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
-                      maxLength: 15
-                      type: string
-                    backends:
-                      items:
-                        properties:
-                          addresses:
-                            items:
-                              maxLength: 80
-                              not:
-                                not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
-                              type: string
-                              x-kubernetes-validations:
-                              - message: 'must be ip:port, as in 10.9.0.1:9000 or
-                                  [fd00::1]:9000, or unix:/run/app.sock; for a host
-                                  name, use dns: {host, port}'
-                                rule: self.startsWith('unix:/') || self.startsWith('[')
-                                  || self.find('.*:').findAll('[.]').size() >= 3
-                              - message: IPv4 octets must be 0 to 255
-                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                  n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                  - 1]].all(one, one.size() < 3 || (one.size() ==
-                                  3 && one < '256')))
-                              - message: a port must be a number from 1 to 65535
-                                rule: '[self.find('':\\d+$'')].all(port, port != '':0''
-                                  && (port.size() < 6 || (port.size() == 6 && port
-                                  <= '':65535'')))'
-                              - message: 'an address must not have more than one range:
-                                  list several addresses instead'
-                                rule: '!self.matches(''\\{.*\\{'')'
-                              - message: a range must be ascending, with the smaller
-                                  number first as in {1...4}, and expand to at most
-                                  1024 addresses
-                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                  n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                  && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                  < 1024)))'
-                              - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                  g.size() > 3 && (g[0] != ''['' || g[1] == '''')
-                                  && (g[g.size() - 2] != '']'' || g[g.size() - 3]
-                                  == '''') && [self.findAll(''::+'')].all(gaps, gaps.size()
-                                  == 0 ? g.size() + (g[g.size() - 2].size() > 5 ?
-                                  1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::''
-                                  && g.size() + (g[g.size() - 2].size() > 5 ? 1 :
-                                  0) <= (g[0] == ''['' || g[g.size() - 2] == '']''
-                                  ? 10 : 9)))'
-                            maxItems: 16
-                            minItems: 1
-                            nullable: true
-                            type: array
-                          dns:
-                            nullable: true
-                            properties:
-                              groupBy:
-                                enum:
-                                - Address
-                                - ReverseName
-                                type: string
-                              host:
-                                anyOf:
-                                - enum:
-                                  - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                maxLength: 253
-                                type: string
-                              port:
-                                maximum: 65535
-                                minimum: 1
-                                type: integer
-                              record:
-                                enum:
-                                - Addresses
-                                - Srv
-                                type: string
-                              refresh:
-                                anyOf:
-                                - enum:
-                                  - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                maxLength: 32
-                                nullable: true
-                                type: string
-                            required:
-                            - host
-                            type: object
-                            x-kubernetes-validations:
-                            - message: 'port is required for address records, and
-                                must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record
-                                == 'Srv')
-                          service:
-                            nullable: true
-                            properties:
-                              name:
-                                anyOf:
-                                - enum:
-                                  - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                maxLength: 63
-                                type: string
-                              namespace:
-                                maxLength: 63
-                                nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                type: string
-                              port:
-                                anyOf:
-                                - {}
-                                - {}
-                                maxLength: 63
-                                maximum: 65535
-                                minimum: 1
-                                nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                x-kubernetes-int-or-string: true
-                            required:
-                            - name
-                            - namespace
-                            type: object
-                          weight:
-                            maximum: 1000
-                            minimum: 0
-                            type: integer
-                        type: object
-                        x-kubernetes-validations:
-                        - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                            set)'
-                      maxItems: 16
-                      minItems: 1
-                      type: array
-                    balance:
-                      enum:
-                      - LeastConnections
-                      - TwoChoices
-                      - RoundRobin
-                      - Random
-                      - SourceHash
-                      type: string
-                    health:
-                      allOf:
-                      - anyOf:
-                        - properties:
-                            tls:
-                              enum:
-                              - 'any but empty: set or remove this key'
-                        - not:
-                            properties:
-                              tls:
-                                not: {}
-                      nullable: true
-                      properties:
-                        enabled:
-                          type: boolean
-                        healthyThreshold:
-                          maximum: 100
-                          minimum: 1
-                          type: integer
-                        http:
-                          nullable: true
-                          properties:
-                            expectedStatuses:
-                              items:
-                                anyOf:
-                                - enum:
-                                  - 404, 200-299...
-                                - multipleOf: 1
-                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
-                                maxLength: 7
-                                maximum: 599
-                                minimum: 100
-                                x-kubernetes-int-or-string: true
-                              maxItems: 16
-                              minItems: 1
-                              type: array
-                              x-kubernetes-validations:
-                              - message: a range must be ascending, with the smaller
-                                  code first, as in 200-299
-                                rule: self.all(entry, [entry].all(range, string(range).size()
-                                  < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
-                            host:
-                              anyOf:
-                              - enum:
-                                - HOST or HOST:PORT
-                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
-                              maxLength: 259
-                              nullable: true
-                              type: string
-                            path:
-                              anyOf:
-                              - enum:
-                                - a path that starts with /
-                              - pattern: ^/[!-~]*$
-                              maxLength: 1024
-                              type: string
-                          required:
-                          - path
-                          type: object
-                        interval:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        jitterPercent:
-                          maximum: 100
-                          minimum: 0
-                          type: integer
-                        mysql:
-                          nullable: true
-                          properties:
-                            user:
-                              maxLength: 32
-                              pattern: ^[^\x00-\x1F\x7F]+$
-                              type: string
-                          type: object
-                        panic:
-                          type: boolean
-                        port:
-                          maximum: 65535
-                          minimum: 1
-                          nullable: true
-                          type: integer
-                        postgres:
-                          nullable: true
-                          properties:
-                            database:
-                              maxLength: 128
-                              nullable: true
-                              pattern: ^[^\x00-\x1F\x7F]+$
-                              type: string
-                            passwordSecret:
-                              nullable: true
-                              properties:
-                                key:
-                                  maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
-                                  type: string
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                            role:
-                              enum:
-                              - Primary
-                              - Replica
-                              - null
-                              nullable: true
-                              type: string
-                            user:
-                              maxLength: 128
-                              pattern: ^[^\x00-\x1F\x7F]+$
-                              type: string
-                          type: object
-                        redis:
-                          nullable: true
-                          properties:
-                            passwordSecret:
-                              nullable: true
-                              properties:
-                                key:
-                                  maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
-                                  type: string
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                            role:
-                              enum:
-                              - Master
-                              - Replica
-                              - null
-                              nullable: true
-                              type: string
-                            user:
-                              maxLength: 128
-                              nullable: true
-                              pattern: ^[^\x00-\x1F\x7F]+$
-                              type: string
-                          type: object
-                          x-kubernetes-validations:
-                          - message: user needs passwordSecret
-                            rule: '!has(self.user) || has(self.passwordSecret)'
-                        timeout:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        tls:
-                          nullable: true
-                          properties:
-                            caSecret:
-                              nullable: true
-                              properties:
-                                key:
-                                  maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
-                                  type: string
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                            clientCertificateSecret:
-                              nullable: true
-                              properties:
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                            identity:
-                              nullable: true
-                              properties:
-                                accounts:
-                                  items:
-                                    anyOf:
-                                    - enum:
-                                      - NAMESPACE/ACCOUNT
-                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
-                                    maxLength: 317
-                                    type: string
-                                  maxItems: 64
-                                  minItems: 1
-                                  nullable: true
-                                  type: array
-                              type: object
-                            insecureSkipVerify:
-                              type: boolean
-                            maxVersion:
-                              enum:
-                              - TLSv1.2
-                              - TLSv1.3
-                              type: string
-                            minVersion:
-                              enum:
-                              - TLSv1.2
-                              - TLSv1.3
-                              type: string
-                            serverName:
-                              maxLength: 253
-                              nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                              type: string
-                          type: object
-                          x-kubernetes-validations:
-                          - message: 'caSecret cannot be used with insecureSkipVerify,
-                              which disables verification: remove one of them'
-                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                              : false) || !has(self.caSecret)'
-                          - message: minVersion must not be newer than maxVersion
-                            rule: '!has(self.minVersion) || !has(self.maxVersion)
-                              || self.minVersion <= self.maxVersion'
-                          - message: 'identity cannot be used with caSecret, clientCertificateSecret
-                              or insecureSkipVerify: remove them'
-                            rule: '!has(self.identity) || !(has(self.caSecret) ||
-                              has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                              ? self.insecureSkipVerify : false))'
-                        udp:
-                          nullable: true
-                          properties:
-                            expect:
-                              maxLength: 1024
-                              minLength: 1
-                              nullable: true
-                              type: string
-                            expectHex:
-                              maxLength: 2048
-                              nullable: true
-                              pattern: ^([0-9A-Fa-f]{2})+$
-                              type: string
-                            send:
-                              maxLength: 1024
-                              minLength: 1
-                              nullable: true
-                              type: string
-                            sendHex:
-                              maxLength: 2048
-                              nullable: true
-                              pattern: ^([0-9A-Fa-f]{2})+$
-                              type: string
-                          type: object
-                          x-kubernetes-validations:
-                          - message: exactly one of send and sendHex is required
-                            rule: has(self.send) != has(self.sendHex)
-                          - message: 'expect and expectHex cannot both be set: remove
-                              one of them'
-                            rule: '!has(self.expect) || !has(self.expectHex)'
-                        unhealthyThreshold:
-                          maximum: 100
-                          minimum: 1
-                          type: integer
-                      type: object
-                      x-kubernetes-validations:
-                      - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')
-                          && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
-                      - message: 'only one of http, postgres, mysql, redis and udp
-                          is allowed: remove the others'
-                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1
-                          : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1
-                          : 0) + (has(self.udp) ? 1 : 0) <= 1'
-                      - message: 'a udp check cannot use TLS: remove tls, or use an
-                          http check'
-                        rule: '!has(self.tls) || !has(self.udp)'
-                      - message: 'checks take their identity from backendTls: remove
-                          tls.identity'
-                        rule: '!has(self.tls) || !has(self.tls.identity)'
-                    hostnames:
-                      items:
-                        anyOf:
-                        - enum:
-                          - a lowercase host name without a port or wildcard
-                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*$
-                        maxLength: 253
-                        type: string
-                      maxItems: 1
-                      minItems: 1
-                      type: array
-                      x-kubernetes-list-type: set
-                      x-kubernetes-validations:
-                      - message: 'localhost is the pod itself and cannot be captured:
-                          use another name'
-                        rule: '!(''localhost'' in self)'
-                      - message: 'an IP address bypasses name resolution and cannot
-                          be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
-                    maxSessions:
-                      maximum: 1048576
-                      minimum: 1
-                      type: integer
-                    name:
-                      maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                      type: string
-                    port:
-                      maximum: 65535
-                      minimum: 1
-                      type: integer
-                    service:
-                      nullable: true
-                      properties:
-                        name:
-                          anyOf:
-                          - enum:
-                            - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                          maxLength: 63
-                          type: string
-                        namespace:
-                          maxLength: 63
-                          nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                          type: string
-                        port:
-                          anyOf:
-                          - {}
-                          - {}
-                          maxLength: 63
-                          maximum: 65535
-                          minimum: 1
-                          nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                          x-kubernetes-int-or-string: true
-                      required:
-                      - name
-                      - namespace
-                      type: object
-                    sessionTimeout:
-                      anyOf:
-                      - enum:
-                        - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                      maxLength: 32
-                      type: string
-                      x-kubernetes-validations:
-                      - message: sessionTimeout must be longer than zero
-                        rule: self.matches('[1-9]')
-                    sites:
-                      items:
-                        properties:
-                          backends:
-                            items:
-                              properties:
-                                addresses:
-                                  items:
-                                    maxLength: 80
-                                    not:
-                                      not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
-                                    type: string
-                                    x-kubernetes-validations:
-                                    - message: 'must be ip:port, as in 10.9.0.1:9000
-                                        or [fd00::1]:9000, or unix:/run/app.sock;
-                                        for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
-                                    - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
-                                    - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
-                                    - message: 'an address must not have more than
-                                        one range: list several addresses instead'
-                                      rule: '!self.matches(''\\{.*\\{'')'
-                                    - message: a range must be ascending, with the
-                                        smaller number first as in {1...4}, and expand
-                                        to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
-                                    - message: must be a valid IPv6 address, as in
-                                        [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
-                                  maxItems: 16
-                                  minItems: 1
-                                  nullable: true
-                                  type: array
-                                dns:
-                                  nullable: true
-                                  properties:
-                                    groupBy:
-                                      enum:
-                                      - Address
-                                      - ReverseName
-                                      type: string
-                                    host:
-                                      anyOf:
-                                      - enum:
-                                        - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                      maxLength: 253
-                                      type: string
-                                    port:
-                                      maximum: 65535
-                                      minimum: 1
-                                      type: integer
-                                    record:
-                                      enum:
-                                      - Addresses
-                                      - Srv
-                                      type: string
-                                    refresh:
-                                      anyOf:
-                                      - enum:
-                                        - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                      maxLength: 32
-                                      nullable: true
-                                      type: string
-                                  required:
-                                  - host
-                                  type: object
-                                  x-kubernetes-validations:
-                                  - message: 'port is required for address records,
-                                      and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
-                                service:
-                                  nullable: true
-                                  properties:
-                                    name:
-                                      anyOf:
-                                      - enum:
-                                        - NAME alone, with the namespace in its own
-                                          field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      maxLength: 63
-                                      type: string
-                                    namespace:
-                                      maxLength: 63
-                                      nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      type: string
-                                    port:
-                                      anyOf:
-                                      - {}
-                                      - {}
-                                      maxLength: 63
-                                      maximum: 65535
-                                      minimum: 1
-                                      nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      x-kubernetes-int-or-string: true
-                                  required:
-                                  - name
-                                  - namespace
-                                  type: object
-                                weight:
-                                  maximum: 1000
-                                  minimum: 0
-                                  type: integer
-                              type: object
-                              x-kubernetes-validations:
-                              - message: exactly one of service, addresses and dns
-                                  is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
-                            maxItems: 4
-                            minItems: 1
-                            type: array
-                          name:
-                            maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                            type: string
-                            x-kubernetes-validations:
-                            - message: '"all" is reserved for listeners without sites:
-                                choose another name'
-                              rule: self != 'all'
-                        required:
-                        - backends
-                        - name
-                        type: object
-                      maxItems: 8
-                      minItems: 1
-                      type: array
-                      x-kubernetes-list-map-keys:
-                      - name
-                      x-kubernetes-list-type: map
-                    trafficDistribution:
                       enum:
                       - Auto
                       - PreferSameZone
@@ -14513,6 +17189,16 @@ spec:
             - message: 'mesh needs a native sidecar, which starts before the application:
                 set injection.mode to Auto or Native'
               rule: '!has(self.mesh) || self.injection.mode != ''Container'''
+            - message: s3 adds a listener named s3 on port 15469, so other listeners
+                must not use that name or port
+              rule: '!has(self.s3) || !has(self.http) || self.http.all(l, l.name !=
+                ''s3'' && (!has(l.port) || l.port != 15469))'
+            - message: s3.cache.name must equal kv.name and the names of other cache
+                groups, which find their peers under one name
+              rule: '!has(self.s3) || !has(self.s3.cache) || [self.s3.cache].all(c,
+                !has(c.group) || !has(c.name) || (has(self.kv) ? has(self.kv.name)
+                && self.kv.name == c.name : !has(self.http) || self.http.all(b, !has(b.cache)
+                || !has(b.cache.group) || !has(b.cache.name) || b.cache.name == c.name)))'
           status:
             description: The most recently observed status of the policy.
             nullable: true
@@ -14520,22 +17206,32 @@ spec:
               conditions:
                 default: []
                 description: Accepted, ResolvedRefs, Programmed and Ready are always
-                  present. See the policy reference.
+                  present.
                 items:
                   properties:
                     lastTransitionTime:
+                      description: lastTransitionTime is the last time the condition
+                        transitioned from one status to another.
                       format: date-time
                       type: string
                     message:
+                      description: message is a human readable message indicating
+                        details about the transition.
                       type: string
                     observedGeneration:
+                      description: observedGeneration represents the .metadata.generation
+                        that the condition was set based upon.
                       format: int64
                       type: integer
                     reason:
+                      description: reason contains a programmatic identifier indicating
+                        the reason for the condition's last transition.
                       type: string
                     status:
+                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -14561,45 +17257,59 @@ spec:
                   matched: 0
                   missed: 0
                   outdated: 0
-                description: Counts of the pods that this policy applies to. See the
-                  policy reference.
+                description: Counts of the pods that this policy applies to.
                 properties:
                   behind:
+                    description: Matched pods whose sidecar container is up to date
+                      but is not running the current configuration.
                     minimum: 0
                     type: integer
                   current:
                     default: 0
+                    description: Matched pods whose sidecar and configuration are
+                      up to date, as far as is known.
                     minimum: 0
                     type: integer
                   matched:
                     default: 0
+                    description: Pods that this policy applies to.
                     minimum: 0
                     type: integer
                   missed:
                     default: 0
+                    description: Matched pods that have no sidecar, because they were
+                      created before opting in or while injection was off.
                     minimum: 0
                     type: integer
                   outdated:
                     default: 0
+                    description: Matched pods whose sidecar differs from that of new
+                      pods.
                     minimum: 0
                     type: integer
                   unknown:
+                    description: Pods whose sidecar is unreachable or has not reported
+                      yet.
                     minimum: 0
                     type: integer
                 type: object
               replacements:
-                description: Pods that are being replaced or cannot be replaced. See
-                  the policy reference.
+                description: Pods that are being replaced or cannot be replaced.
                 items:
                   properties:
                     controller:
+                      description: Reference to the controller, used to read its desired
+                        replica count.
                       nullable: true
                       properties:
                         apiVersion:
+                          description: API version of the object.
                           type: string
                         kind:
+                          description: Kind of the object.
                           type: string
                         name:
+                          description: Name of the object.
                           type: string
                       required:
                       - apiVersion
@@ -14607,31 +17317,45 @@ spec:
                       - name
                       type: object
                     different:
+                      description: Number of the owning controller's pods that did
+                        not match the policy.
                       minimum: 0
                       type: integer
                     generation:
+                      description: Generation of the policy.
                       format: int64
                       type: integer
                     message:
+                      description: The problem and a suggested fix.
                       nullable: true
                       type: string
                     namespace:
+                      description: Namespace of the pod.
                       type: string
                     owner:
+                      description: UID of the controller that replaces the pod.
                       type: string
                     pod:
+                      description: Name of the pod.
                       type: string
                     pods:
+                      description: Number of pods that the owning controller had.
                       minimum: 0
                       type: integer
                     revision:
+                      description: Revision of the controller's pod template, if its
+                        pods have one.
                       type: string
                     shape:
+                      description: Hash of the sidecar template expected in new pods.
                       type: string
                     since:
+                      description: When this state was entered.
                       format: date-time
                       type: string
                     state:
+                      description: 'Evicting: the pod was evicted, and further evictions
+                        wait until its replacement is ready.'
                       enum:
                       - Unchanged
                       - Bare
@@ -14641,6 +17365,7 @@ spec:
                       - Evicting
                       type: string
                     uid:
+                      description: UID of the pod.
                       type: string
                   required:
                   - different
@@ -14662,21 +17387,25 @@ spec:
                 x-kubernetes-list-type: map
               rollout:
                 description: Status of the image rollout, if injection.rollout is
-                  set. See the policy reference.
+                  set.
                 nullable: true
                 properties:
                   completedSince:
+                    description: Start time of a canary sidecar whose pod has completed.
                     format: date-time
                     nullable: true
                     type: string
                   failed:
+                    description: The pod whose sidecar failed, and the reason.
                     nullable: true
                     type: string
                   nextImage:
+                    description: Image being rolled out, or whose rollout was halted.
                     nullable: true
                     type: string
                   phase:
                     default: Stable
+                    description: 'Stable: no rollout is in progress.'
                     enum:
                     - Stable
                     - Canary
@@ -14684,11 +17413,13 @@ spec:
                     - Halted
                     type: string
                   since:
+                    description: Start time of a running canary sidecar.
                     format: date-time
                     nullable: true
                     type: string
                   stableImage:
                     default: ""
+                    description: Image for all new pods other than canaries.
                     type: string
                 type: object
             type: object

@@ -92,10 +92,12 @@ spec:
                     properties:
                       key:
                         default: ca.crt
+                        description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                         type: string
                       name:
+                        description: Name of the Secret.
                         maxLength: 253
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
@@ -176,25 +178,30 @@ spec:
                           properties:
                             rateLimits:
                               not: {}
-                    description: Defaults for unset fields of HTTP listeners. Fields as in spec.http.
+                    description: Defaults for unset fields of HTTP listeners.
                     properties:
                       accessLog:
+                        description: Logs one line per request to standard output.
                         nullable: true
                         properties:
                           errorsOnly:
+                            description: 'Logs only failures: a status of 400 or above, a missing or truncated response, or a failed check.'
                             type: boolean
                           format:
+                            description: 'Log format. Default: Json.'
                             enum:
                             - Json
                             - Text
                             type: string
                           of:
+                            description: 'Events to log: requests, health checks or both. Defaults to `Requests`.'
                             enum:
                             - Requests
                             - Checks
                             - All
                             type: string
                           redact:
+                            description: Additional query parameters to redact, matched case-insensitively.
                             items:
                               maxLength: 64
                               minLength: 1
@@ -202,10 +209,12 @@ spec:
                             maxItems: 16
                             type: array
                           sampleOneIn:
+                            description: 'Logs one in this many requests, chosen at random. Default: 1.'
                             maximum: 1000000.0
                             minimum: 1.0
                             type: integer
                           statuses:
+                            description: Logs only requests whose status matches one of these codes or ranges, such as `500-599`. Defaults to all requests.
                             items:
                               anyOf:
                               - enum:
@@ -223,18 +232,22 @@ spec:
                               rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                         type: object
                       backendLimits:
+                        description: Concurrency limits per backend, for this sidecar.
                         properties:
                           maxConnections:
+                            description: Maximum open connections per backend, including idle ones. Defaults to unlimited.
                             maximum: 1000000.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           maxPending:
+                            description: Per-backend limit on connections being established, and on requests waiting for those connections. Defaults to unlimited.
                             maximum: 1000000.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           maxRequests:
+                            description: Maximum in-flight requests per backend. Defaults to unlimited.
                             maximum: 1000000.0
                             minimum: 1.0
                             nullable: true
@@ -246,25 +259,30 @@ spec:
                           - 512Ki, 10Mi, 1.5Gi...
                         - multipleOf: 1
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                        description: Maximum request body size, such as `10Mi`; 0 allows no body. Defaults to unlimited.
                         maxLength: 24
                         maximum: 999999999.0
                         minimum: 0.0
                         nullable: true
                         x-kubernetes-int-or-string: true
                       rateLimits:
+                        description: Request rate limits.
                         items:
                           properties:
                             burst:
+                              description: Maximum burst of requests after an idle period. Defaults to the value of `requests`.
                               maximum: 100000.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             header:
+                              description: Header that groups requests when `scope` is `Header`, such as `X-Tenant`.
                               maxLength: 128
                               nullable: true
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             name:
+                              description: Name of the limit in responses, metrics and errors.
                               maxLength: 63
                               minLength: 1
                               type: string
@@ -273,13 +291,16 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Period that `requests` applies to. Default: 1s.'
                               maxLength: 32
                               type: string
                             requests:
+                              description: Number of requests allowed per period (see `per`).
                               maximum: 1000000.0
                               minimum: 1.0
                               type: integer
                             scope:
+                              description: 'How requests are grouped. Default: Listener.'
                               enum:
                               - Listener
                               - Client
@@ -304,12 +325,15 @@ spec:
                         - name
                         x-kubernetes-list-type: map
                       tracing:
+                        description: Traces each request using W3C Trace Context.
                         nullable: true
                         properties:
                           export:
+                            description: Sends a span for each sampled request to an OpenTelemetry collector.
                             nullable: true
                             properties:
                               headersSecret:
+                                description: 'Secret with headers for the collector, such as an API key, one `Name: value` per line. See the policy reference.'
                                 nullable: true
                                 properties:
                                   key:
@@ -324,13 +348,16 @@ spec:
                                 - name
                                 type: object
                               serviceName:
+                                description: 'Value of `service.name` in spans. Default: sidecar.'
                                 maxLength: 255
                                 minLength: 1
                                 type: string
                               tls:
+                                description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                                 nullable: true
                                 properties:
                                   caSecret:
+                                    description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs. See the policy reference.
                                     nullable: true
                                     properties:
                                       key:
@@ -345,6 +372,7 @@ spec:
                                     - name
                                     type: object
                                   clientCertificateSecret:
+                                    description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one. See the policy reference.
                                     nullable: true
                                     properties:
                                       name:
@@ -355,6 +383,7 @@ spec:
                                     - name
                                     type: object
                                   identity:
+                                    description: Mutual TLS with operator-issued identities. See the policy reference.
                                     nullable: true
                                     properties:
                                       accounts:
@@ -371,18 +400,22 @@ spec:
                                         type: array
                                     type: object
                                   insecureSkipVerify:
+                                    description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                     type: boolean
                                   maxVersion:
+                                    description: Maximum TLS version. Defaults to `TLSv1.3`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   minVersion:
+                                    description: Minimum TLS version. Defaults to `TLSv1.2`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   serverName:
+                                    description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                     maxLength: 253
                                     nullable: true
                                     pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -400,6 +433,7 @@ spec:
                                 - enum:
                                   - http(s)://HOST[:PORT][/PATH]
                                 - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                description: URL of the collector's traces endpoint, such as `http://collector.observability:4318/v1/traces`.
                                 maxLength: 2048
                                 type: string
                             required:
@@ -411,6 +445,7 @@ spec:
                             - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
                               rule: '!has(self.tls) || !has(self.tls.identity)'
                           sampleOneIn:
+                            description: 'Samples one in this many new traces, chosen at random. Default: 1.'
                             maximum: 1000000.0
                             minimum: 1.0
                             type: integer
@@ -422,10 +457,11 @@ spec:
                 nullable: true
                 properties:
                   items:
-                    description: The files to manage. See the policy reference.
+                    description: The files to manage.
                     items:
                       properties:
                         check:
+                          description: Format to validate the content against. Defaults to no validation.
                           enum:
                           - Json
                           - Yaml
@@ -434,13 +470,16 @@ spec:
                           nullable: true
                           type: string
                         configMap:
+                          description: Key of a ConfigMap in the policy's namespace.
                           nullable: true
                           properties:
                             key:
+                              description: Key that holds the content.
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -449,6 +488,7 @@ spec:
                           - name
                           type: object
                         key:
+                          description: Key in the key-value store that holds the content.
                           maxLength: 1024
                           minLength: 1
                           nullable: true
@@ -459,6 +499,7 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: 'Maximum content size. Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -469,38 +510,46 @@ spec:
                           - enum:
                             - '''0400'' to ''0777'', in quotes'
                           - pattern: ^0[4-7][0-7]{2}$
+                          description: File permissions, as a quoted string. Defaults to `"0644"`.
                           maxLength: 4
                           nullable: true
                           type: string
                         path:
+                          description: Path of the file, relative to `mountPath` in a policy or `directory` in a configuration file.
                           maxLength: 200
                           pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
                           type: string
                         reload:
+                          description: 'How to notify the application when the file changes: by HTTP request or signal.'
                           nullable: true
                           properties:
                             method:
+                              description: 'HTTP method of the request. Default: POST.'
                               enum:
                               - POST
                               - PUT
                               - GET
                               type: string
                             path:
+                              description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               nullable: true
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
+                              description: Port on 127.0.0.1 to send the reload request to.
                               maximum: 65535.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             process:
+                              description: Name of the process to signal, such as `nginx`.
                               maxLength: 255
                               minLength: 1
                               nullable: true
                               type: string
                             signal:
+                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -513,6 +562,7 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Timeout for the request, at least 1s. Defaults to `30s`.
                               maxLength: 32
                               nullable: true
                               type: string
@@ -521,13 +571,16 @@ spec:
                           - message: either port and path, or signal and process are required
                             rule: has(self.port) != has(self.signal) && has(self.port) == has(self.path) && has(self.signal) == has(self.process)
                         secret:
+                          description: Key of a Secret in the policy's namespace.
                           nullable: true
                           properties:
                             key:
+                              description: Key that holds the content.
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -536,6 +589,7 @@ spec:
                           - name
                           type: object
                         template:
+                          description: Template that combines values from keys, ConfigMaps and Secrets.
                           nullable: true
                           properties:
                             quietPeriod:
@@ -543,24 +597,30 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Delays an update until no value has changed for this long, so that related changes take effect together.
                               maxLength: 32
                               nullable: true
                               type: string
                             text:
+                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
+                              description: Template variables.
                               items:
                                 properties:
                                   configMap:
+                                    description: Key of a ConfigMap in the policy's namespace.
                                     nullable: true
                                     properties:
                                       key:
+                                        description: Key that holds the content.
                                         maxLength: 253
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
+                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                         type: string
@@ -569,31 +629,38 @@ spec:
                                     - name
                                     type: object
                                   default:
+                                    description: Value to use while the source does not exist.
                                     maxLength: 65536
                                     nullable: true
                                     type: string
                                   key:
+                                    description: Key in the key-value store that holds the value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   name:
+                                    description: Variable name in the template.
                                     maxLength: 63
                                     pattern: ^[A-Za-z_][A-Za-z0-9_]*$
                                     type: string
                                   prefix:
+                                    description: Key prefix in the key-value store.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   secret:
+                                    description: Key of a Secret in the policy's namespace.
                                     nullable: true
                                     properties:
                                       key:
+                                        description: Key that holds the content.
                                         maxLength: 253
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
+                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                         type: string
@@ -713,23 +780,27 @@ spec:
                             not: {}
                   properties:
                     accessLog:
-                      description: Logs one line per request to standard output. See the policy reference.
+                      description: Logs one line per request to standard output.
                       nullable: true
                       properties:
                         errorsOnly:
+                          description: 'Logs only failures: a status of 400 or above, a missing or truncated response, or a failed check.'
                           type: boolean
                         format:
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         of:
+                          description: 'Events to log: requests, health checks or both. Defaults to `Requests`.'
                           enum:
                           - Requests
                           - Checks
                           - All
                           type: string
                         redact:
+                          description: Additional query parameters to redact, matched case-insensitively.
                           items:
                             maxLength: 64
                             minLength: 1
@@ -737,10 +808,12 @@ spec:
                           maxItems: 16
                           type: array
                         sampleOneIn:
+                          description: 'Logs one in this many requests, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
                         statuses:
+                          description: Logs only requests whose status matches one of these codes or ranges, such as `500-599`. Defaults to all requests.
                           items:
                             anyOf:
                             - enum:
@@ -780,7 +853,7 @@ spec:
                       nullable: true
                       properties:
                         allow:
-                          description: Authorization rules. Defaults to all authenticated clients. See the policy reference.
+                          description: Authorization rules. Defaults to all authenticated clients.
                           items:
                             allOf:
                             - anyOf:
@@ -803,13 +876,16 @@ spec:
                                       not: {}
                             properties:
                               claims:
+                                description: Claims that must all match.
                                 items:
                                   properties:
                                     claim:
+                                      description: Claim name, such as `groups`.
                                       maxLength: 256
                                       minLength: 1
                                       type: string
                                     values:
+                                      description: The claim must equal one of these values, or be a list that contains one.
                                       items:
                                         maxLength: 512
                                         minLength: 1
@@ -825,6 +901,7 @@ spec:
                                 nullable: true
                                 type: array
                               names:
+                                description: 'Client names to allow: API key or Basic user names, token subjects (`sub`), or certificate common names, DNS names, URIs and email addresses. Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
@@ -840,20 +917,24 @@ spec:
                           nullable: true
                           type: array
                         apiKeys:
-                          description: Authenticates clients by an API key in a header. See the policy reference.
+                          description: Authenticates clients by an API key in a header.
                           nullable: true
                           properties:
                             header:
+                              description: 'Header that carries the API key. Default: X-Api-Key.'
                               maxLength: 128
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             secret:
+                              description: 'Secret with one client per line: a name, a space, and an API key of at least 16 characters.'
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the API keys. Default: keys.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -864,16 +945,19 @@ spec:
                           - secret
                           type: object
                         basic:
-                          description: Authenticates clients by HTTP Basic authentication. See the policy reference.
+                          description: Authenticates clients by HTTP Basic authentication.
                           nullable: true
                           properties:
                             secret:
+                              description: 'Secret in `htpasswd -B` format, with one user per line: a name, a colon, and a bcrypt password hash.'
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the htpasswd data. Default: auth.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -887,10 +971,11 @@ spec:
                           description: 'Authenticates clients by a certificate verified against the listener''s `tls.clientCa`, or by their identity if the listener sets `tls.identity`. Default: false.'
                           type: boolean
                         external:
-                          description: Sends requests that no other method authenticated to an external service. See the policy reference.
+                          description: Sends requests that no other method authenticated to an external service.
                           nullable: true
                           properties:
                             responseHeaders:
+                              description: Response headers to copy from the service to the backend request.
                               items:
                                 maxLength: 128
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -902,19 +987,24 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Timeout for the service''s response, at most 1m. Default: 5s.'
                               maxLength: 32
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -922,9 +1012,11 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -932,9 +1024,11 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -948,18 +1042,22 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -977,6 +1075,7 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL of the service.
                               maxLength: 2048
                               type: string
                           required:
@@ -1019,14 +1118,16 @@ spec:
                               maxItems: 16
                               type: array
                             claimHeaders:
-                              description: Claims to forward to the backend as headers. See the policy reference.
+                              description: Claims to forward to the backend as headers.
                               items:
                                 properties:
                                   claim:
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
+                                    description: Name of the header.
                                     maxLength: 128
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                     type: string
@@ -1050,23 +1151,27 @@ spec:
                               minLength: 1
                               type: string
                             jwks:
-                              description: The issuer's signing keys. See the policy reference.
+                              description: The issuer's signing keys.
                               properties:
                                 refresh:
                                   anyOf:
                                   - enum:
                                     - 1500ms, 5s, 1h30m...
                                   - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                  description: 'Interval between fetches of `url`, from 10s to 24h. Default: 5m.'
                                   maxLength: 32
                                   type: string
                                 secret:
+                                  description: Secret with the key set.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the JSON key set. Default: jwks.json.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1074,16 +1179,20 @@ spec:
                                   - name
                                   type: object
                                 tls:
+                                  description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                                   nullable: true
                                   properties:
                                     caSecret:
+                                      description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
+                                          description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
                                           pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                           type: string
                                         name:
+                                          description: Name of the Secret.
                                           maxLength: 253
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                           type: string
@@ -1091,9 +1200,11 @@ spec:
                                       - name
                                       type: object
                                     clientCertificateSecret:
+                                      description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                       nullable: true
                                       properties:
                                         name:
+                                          description: Name of the Secret.
                                           maxLength: 253
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                           type: string
@@ -1101,9 +1212,11 @@ spec:
                                       - name
                                       type: object
                                     identity:
+                                      description: Mutual TLS with operator-issued identities.
                                       nullable: true
                                       properties:
                                         accounts:
+                                          description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                           items:
                                             anyOf:
                                             - enum:
@@ -1117,18 +1230,22 @@ spec:
                                           type: array
                                       type: object
                                     insecureSkipVerify:
+                                      description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                       type: boolean
                                     maxVersion:
+                                      description: Maximum TLS version. Defaults to `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
+                                      description: Minimum TLS version. Defaults to `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
+                                      description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -1146,6 +1263,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: URL of the key set.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1175,10 +1293,11 @@ spec:
                           - message: leeway must be at most 10m
                             rule: 'duration((has(self.leeway) ? self.leeway : ''30s'')) <= duration(''10m'')'
                         oidc:
-                          description: Authenticates users by OpenID Connect browser login. See the policy reference.
+                          description: Authenticates users by OpenID Connect browser login.
                           nullable: true
                           properties:
                             apiRoutes:
+                              description: Path prefixes, such as `/api`, where even a page navigation gets 401 instead of a login.
                               items:
                                 anyOf:
                                 - enum:
@@ -1189,13 +1308,16 @@ spec:
                               maxItems: 32
                               type: array
                             authorizationParameters:
+                              description: Additional parameters of the authorization request, such as `prompt` or `audience`.
                               items:
                                 properties:
                                   name:
+                                    description: Name of the parameter.
                                     maxLength: 64
                                     minLength: 1
                                     type: string
                                   value:
+                                    description: Value of the parameter, without URL encoding.
                                     maxLength: 1024
                                     type: string
                                 required:
@@ -1205,9 +1327,11 @@ spec:
                               maxItems: 16
                               type: array
                             bearerTokens:
+                              description: Accepts a JWT in Authorization in place of a session, with the same identity headers and `allow` rules.
                               nullable: true
                               properties:
                                 audiences:
+                                  description: Audiences to accept in the issuer's tokens, in addition to the client ID.
                                   items:
                                     maxLength: 256
                                     minLength: 1
@@ -1215,9 +1339,11 @@ spec:
                                   maxItems: 16
                                   type: array
                                 extraIssuers:
+                                  description: Other issuers whose tokens are accepted.
                                   items:
                                     properties:
                                       audience:
+                                        description: Audience that the issuer's tokens must have.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -1226,6 +1352,7 @@ spec:
                                         - enum:
                                           - http(s)://HOST[:PORT][/PATH]
                                         - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                        description: Issuer URL.
                                         maxLength: 2048
                                         type: string
                                     required:
@@ -1236,13 +1363,16 @@ spec:
                                   type: array
                               type: object
                             claimHeaders:
+                              description: Claims to forward to the backend as headers, in addition to X-Forwarded-User (the `sub` claim), -Email, -Groups and -Preferred-Username.
                               items:
                                 properties:
                                   claim:
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
+                                    description: Name of the header.
                                     maxLength: 128
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                     type: string
@@ -1253,8 +1383,10 @@ spec:
                               maxItems: 16
                               type: array
                             clientSecret:
+                              description: Secret with the keys `client-id`, `client-secret` and `cookie-secret`.
                               properties:
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -1262,22 +1394,26 @@ spec:
                               - name
                               type: object
                             cookieDomain:
+                              description: Domain whose hosts share the session, such as example.com. Defaults to the host where the user logged in.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                               type: string
                             emailClaim:
+                              description: Claim that holds the user's email address. Defaults to `email`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             endpoints:
+                              description: Overrides the discovered endpoints, for an issuer that browsers and pods reach at different addresses.
                               properties:
                                 authorization:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Authorization endpoint, which browsers open to log in.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1286,6 +1422,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Logout endpoint, which browsers open to sign out.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1294,6 +1431,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Key set for verifying tokens, which the sidecar fetches.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1302,6 +1440,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1310,15 +1449,19 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: UserInfo endpoint, which the sidecar calls for claims that the ID token lacks.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
                               type: object
                             forwardAccessToken:
+                              description: Forwards the access token to the backend in X-Forwarded-Access-Token.
                               type: boolean
                             forwardIdToken:
+                              description: Forwards the ID token to the backend as a `Bearer` token in Authorization.
                               type: boolean
                             groupsClaim:
+                              description: Claim that holds the user's groups. Defaults to `groups`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
@@ -1328,15 +1471,18 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: Issuer URL, exactly as the issuer reports it.
                               maxLength: 2048
                               type: string
                             pathPrefix:
+                              description: Path under which the listener serves the login endpoints. Defaults to `/oauth2`.
                               maxLength: 128
                               minLength: 2
                               nullable: true
                               pattern: ^(/[A-Za-z0-9._~-]+)+$
                               type: string
                             redirectHosts:
+                              description: Additional hosts allowed as redirect targets after login or sign-out.
                               items:
                                 maxLength: 253
                                 pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
@@ -1348,6 +1494,7 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
                               maxLength: 2048
                               nullable: true
                               type: string
@@ -1356,10 +1503,12 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Interval at which the session and its claims are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
                               nullable: true
                               type: string
                             scopes:
+                              description: Scopes to request. Defaults to `[openid, email, profile]`.
                               items:
                                 maxLength: 128
                                 pattern: ^[^\x00-\x1F\x7F]+$
@@ -1371,19 +1520,24 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Time after which a user must log in again, from 1m to 8760h. Default: 168h.'
                               maxLength: 32
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1391,9 +1545,11 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1401,9 +1557,11 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -1417,18 +1575,22 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -1457,7 +1619,7 @@ spec:
                           - message: sessionLifetime and refresh must be 1m to 8760h
                             rule: 'duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) >= duration(''1m'') && duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) <= duration(''8760h'') && (!has(self.refresh) || (duration(self.refresh) >= duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
                         public:
-                          description: Requests that match any entry skip authentication. See the policy reference.
+                          description: Requests that match any entry skip authentication.
                           items:
                             allOf:
                             - anyOf:
@@ -1480,6 +1642,7 @@ spec:
                                       not: {}
                             properties:
                               method:
+                                description: Method to match, in uppercase. Defaults to any method.
                                 enum:
                                 - GET
                                 - HEAD
@@ -1504,15 +1667,18 @@ spec:
                                       properties:
                                         value:
                                           not: {}
+                                description: Path to match, without the query. Defaults to any path.
                                 nullable: true
                                 properties:
                                   type:
+                                    description: How to compare the path. Defaults to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
+                                    description: Path or regular expression to match. Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
                                     nullable: true
@@ -1564,10 +1730,11 @@ spec:
                           type: integer
                       type: object
                     backends:
-                      description: Sources of backends, short for one site named `main`. See the policy reference.
+                      description: Sources of backends, short for one site named `main`.
                       items:
                         properties:
                           addresses:
+                            description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                             items:
                               anyOf:
                               - enum:
@@ -1583,9 +1750,11 @@ spec:
                             nullable: true
                             type: array
                           dns:
+                            description: The addresses of a DNS name, re-resolved when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends. Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -1595,13 +1764,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535.0
                                 minimum: 1.0
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -1611,6 +1783,7 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -1621,6 +1794,7 @@ spec:
                             - message: 'port is required for address records, and must be left out with record: Srv'
                               rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                           service:
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -1628,9 +1802,11 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -1639,6 +1815,7 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                 maxLength: 63
                                 maximum: 65535.0
                                 minimum: 1.0
@@ -1650,6 +1827,7 @@ spec:
                             - namespace
                             type: object
                           weight:
+                            description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                             maximum: 1000.0
                             minimum: 0.0
                             type: integer
@@ -1681,27 +1859,32 @@ spec:
                             properties:
                               immutable:
                                 not: {}
-                      description: Caches responses on local disk, in a nearby S3 bucket, or both. See the policy reference.
+                      description: Caches responses on local disk, in a nearby S3 bucket, or both.
                       nullable: true
                       properties:
                         addressing:
+                          description: Bucket addressing style. Defaults to `Path`.
                           enum:
                           - Path
                           - VirtualHost
                           type: string
                         bucket:
+                          description: Name of an existing bucket in the store.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9][-.a-z0-9]{1,61}[a-z0-9]$
                           type: string
                         caSecret:
+                          description: Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
                           nullable: true
                           properties:
                             key:
+                              description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -1714,15 +1897,18 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: Maximum total size of responses in the bucket; for the disk, use `local.capacity`. Defaults to `100Gi`.
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         credentialsSecret:
+                          description: Secret with the bucket's credentials.
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -1734,18 +1920,23 @@ spec:
                           - enum:
                             - http(s)://HOST[:PORT][/PATH]
                           - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                          description: URL of an S3-compatible store for a cache that pods share, such as `http://minio-cache.storage:9000`.
                           maxLength: 2048
                           nullable: true
                           type: string
                         fill:
+                          description: Fetches only the missing parts of a signed range, with a key of the sidecar's own.
                           nullable: true
                           properties:
                             awsSigv4:
+                              description: The key that signs those requests.
                               properties:
                                 credentialsSecret:
+                                  description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's `awsCredentials` or the pod's cloud identity.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1753,6 +1944,7 @@ spec:
                                   - name
                                   type: object
                                 region:
+                                  description: Signing region of the backends.
                                   maxLength: 64
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                   type: string
@@ -1768,35 +1960,42 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: 'Memory for responses being written to the disk, and again for those being written to the bucket. Default: 32Mi.'
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         group:
+                          description: Pools the disks of the pods that have the same cache name and ServiceAccount.
                           nullable: true
                           properties:
                             members:
+                              description: Makes the pods readers of another policy's group, which outlives them.
                               nullable: true
                               properties:
                                 account:
+                                  description: The ServiceAccount that a member must have. Defaults to the one in the same namespace whose name is `policy`.
                                   maxLength: 317
+                                  nullable: true
                                   pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                   type: string
                                 policy:
+                                  description: The members' `cache.name`, which defaults to the name of their SidecarPolicy in the same namespace.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
                               required:
-                              - account
                               - policy
                               type: object
                             port:
+                              description: Port on the pod's IP for the other members. Defaults to 15474, plus one for each earlier listener that has a group.
                               maximum: 65535.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             readers:
+                              description: ServiceAccounts besides the members' own that may read through the group.
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -1805,6 +2004,7 @@ spec:
                               type: array
                           type: object
                         immutable:
+                          description: Limits `revalidateAfter` to the paths of objects that never change, such as `*.parquet` or `/models/*`.
                           items:
                             maxLength: 1024
                             pattern: ^[/*][^?#\s]*$
@@ -1814,11 +2014,13 @@ spec:
                           nullable: true
                           type: array
                         kmsObjects:
+                          description: How to handle KMS-encrypted objects. Defaults to `Bypass`.
                           enum:
                           - Bypass
                           - Allow
                           type: string
                         local:
+                          description: The cache on local disk, whose files are not encrypted.
                           nullable: true
                           properties:
                             capacity:
@@ -1827,12 +2029,14 @@ spec:
                                 - 512Ki, 10Mi, 1.5Gi...
                               - multipleOf: 1
                                 pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              description: 'Maximum disk space, at least 1Mi. Default: 1Gi.'
                               maxLength: 24
                               maximum: 999999999.0
                               minimum: 0.0
                               nullable: true
                               x-kubernetes-int-or-string: true
                             directory:
+                              description: Directory for the cache's files.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
@@ -1844,6 +2048,7 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: 'Maximum size of a response in the bucket. Default: 4Gi.'
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -1855,17 +2060,20 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: 'Minimum size of a response in the bucket. Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         name:
+                          description: Name of the cache's group, and of its data on disk and in the bucket. Defaults to `kv.name`, or else the policy's name.
                           maxLength: 55
                           nullable: true
                           pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                           type: string
                         publicPrefixes:
+                          description: Path prefixes, `/PATH` or `HOST/PATH`, that all clients may read.
                           items:
                             maxLength: 1024
                             pattern: ^([A-Za-z0-9][-A-Za-z0-9.]*)?/[^?#\s]*$
@@ -1873,6 +2081,7 @@ spec:
                           maxItems: 64
                           type: array
                         region:
+                          description: 'Signing region for requests to the store. Default: us-east-1.'
                           maxLength: 64
                           minLength: 1
                           type: string
@@ -1881,6 +2090,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Time for which a client that a backend has allowed to read an object gets hits without another request to a backend. Defaults to `0s`.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -1889,6 +2099,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Time to wait for the store''s first byte before falling back to a backend. Default: 250ms.'
                           maxLength: 32
                           type: string
                       type: object
@@ -1915,11 +2126,13 @@ spec:
                       pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                       type: string
                     health:
-                      description: Active health checks for the backends of all sites. Defaults to a TCP connect every 5s. See the policy reference.
+                      description: Active health checks for the backends of all sites. Defaults to a TCP connect every 5s.
                       properties:
                         enabled:
+                          description: Enables active health checks. Defaults to `true`.
                           type: boolean
                         expectedStatuses:
+                          description: 'Status codes that count as healthy, each a code or a range such as `200-299`. Default: [200].'
                           items:
                             anyOf:
                             - enum:
@@ -1937,17 +2150,21 @@ spec:
                           - message: a range must be ascending, with the smaller code first, as in 200-299
                             rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                         followRedirects:
+                          description: Follows up to 10 redirects to the same backend.
                           type: boolean
                         grpc:
+                          description: Checks the gRPC health service (`grpc.health.v1`) instead of `path`.
                           nullable: true
                           properties:
                             service:
+                              description: Service to check, such as `shop.Orders`. Defaults to the whole server.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                           type: object
                         healthyThreshold:
+                          description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -1956,12 +2173,15 @@ spec:
                           - enum:
                             - HOST or HOST:PORT
                           - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                          description: Host header of the check, for servers with virtual hosts. Defaults to the backend's address.
                           maxLength: 259
                           nullable: true
                           type: string
                         hostByName:
+                          description: If `host` is unset, uses the backend's DNS name as the Host header instead of its address.
                           type: boolean
                         initial:
+                          description: State of a backend before its first check. Defaults to `Up`.
                           enum:
                           - Up
                           - Down
@@ -1971,9 +2191,11 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default: 5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
+                          description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
@@ -1982,22 +2204,27 @@ spec:
                           - enum:
                             - a path that starts with /
                           - pattern: ^/[!-~]*$
+                          description: Overrides `path` for the last site in failover order, for example to apply a less strict check there.
                           maxLength: 1024
                           nullable: true
                           type: string
                         optimistic:
+                          description: 'Skips periodic checks while a backend is healthy, and checks it only after a failed request. Default: false.'
                           type: boolean
                         panic:
+                          description: 'Panic mode: if no site has a healthy backend, uses backends of the last site that fail checks but accept connections. Default: true.'
                           type: boolean
                         path:
                           anyOf:
                           - enum:
                             - a path that starts with /
                           - pattern: ^/[!-~]*$
+                          description: Path for an HTTP GET, which must return one of `expectedStatuses`.
                           maxLength: 1024
                           nullable: true
                           type: string
                         port:
+                          description: Port to send checks to. Defaults to the backend's port.
                           maximum: 65535.0
                           minimum: 1.0
                           nullable: true
@@ -2007,9 +2234,11 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark a backend down. Default: 3.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -2038,9 +2267,10 @@ spec:
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     http2:
-                      description: Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends. See the policy reference.
+                      description: Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends.
                       properties:
                         backendMaxConcurrentStreams:
+                          description: Maximum concurrent streams per backend connection before another is opened. Defaults to `100`.
                           maximum: 65536.0
                           minimum: 1.0
                           nullable: true
@@ -2051,12 +2281,14 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: Receive window of a client or backend connection, from 64Ki to 1Gi. Defaults to `8Mi`.
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         maxConcurrentStreams:
+                          description: Maximum concurrent streams per client connection. Defaults to `4096`.
                           maximum: 65536.0
                           minimum: 1.0
                           nullable: true
@@ -2066,6 +2298,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this long; at least 1s.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -2074,6 +2307,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Closes the connection if a keepalive PING is not answered within this time. Defaults to `20s`.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -2083,6 +2317,7 @@ spec:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
                             pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          description: Max stream receive window on client and backend connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -2122,20 +2357,23 @@ spec:
                       - Cancel
                       type: string
                     outlierDetection:
-                      description: Passive health checks. See the policy reference.
+                      description: Passive health checks.
                       properties:
                         baseEjectionTime:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
                         consecutiveErrors:
+                          description: 'Number of consecutive failures that eject a backend. Default: 5.'
                           maximum: 1000.0
                           minimum: 0.0
                           type: integer
                         maxEjectedPercent:
+                          description: 'Maximum percentage of a site''s usable backends that can be ejected, rounded down. Default: 50.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
@@ -2144,6 +2382,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Maximum duration of an ejection. Default: 5m.'
                           maxLength: 32
                           type: string
                       type: object
@@ -2167,20 +2406,23 @@ spec:
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits. See the policy reference.
+                      description: Request rate limits.
                       items:
                         properties:
                           burst:
+                            description: Maximum burst of requests after an idle period. Defaults to the value of `requests`.
                             maximum: 100000.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           header:
+                            description: Header that groups requests when `scope` is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             nullable: true
                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                             type: string
                           name:
+                            description: Name of the limit in responses, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
@@ -2189,13 +2431,16 @@ spec:
                             - enum:
                               - 1500ms, 5s, 1h30m...
                             - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                            description: 'Period that `requests` applies to. Default: 1s.'
                             maxLength: 32
                             type: string
                           requests:
+                            description: Number of requests allowed per period (see `per`).
                             maximum: 1000000.0
                             minimum: 1.0
                             type: integer
                           scope:
+                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -2220,9 +2465,10 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     retries:
-                      description: Which requests are retried, how many times and after what delay. See the policy reference.
+                      description: Which requests are retried, how many times and after what delay.
                       properties:
                         attempts:
+                          description: Maximum number of retries after the first try. Defaults to `2`.
                           maximum: 10.0
                           minimum: 0.0
                           nullable: true
@@ -2232,10 +2478,12 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Minimum delay before a retry. Defaults to no delay.
                           maxLength: 32
                           nullable: true
                           type: string
                         codes:
+                          description: HTTP statuses, from 400 to 599, that trigger a retry. Defaults to 502, 503 and 504.
                           items:
                             maximum: 599.0
                             minimum: 400.0
@@ -2244,6 +2492,7 @@ spec:
                           nullable: true
                           type: array
                         grpcCodes:
+                          description: gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. Defaults to none.
                           items:
                             enum:
                             - CANCELLED
@@ -2267,6 +2516,7 @@ spec:
                           nullable: true
                           type: array
                         methods:
+                          description: HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Defaults to GET, HEAD and OPTIONS without a body.
                           items:
                             anyOf:
                             - enum:
@@ -2278,18 +2528,22 @@ spec:
                           nullable: true
                           type: array
                         slow:
+                          description: If true, a GET or HEAD is retried on another backend whenever `timeouts.firstByte` expires.
                           type: boolean
                       type: object
                     routes:
-                      description: Rules that match requests, modify them and choose their sites. See the policy reference.
+                      description: Rules that match requests, modify them and choose their sites.
                       items:
                         properties:
                           backendRefs:
+                            description: Sites and Services to split requests among. Defaults to the listener's sites, in failover order.
                             items:
                               properties:
                                 canary:
+                                  description: Pauses traffic to this site if it fails significantly more often than the route's other sites.
                                   type: boolean
                                 filters:
+                                  description: Filters for the requests that are assigned to this entry. See the policy reference.
                                   items:
                                     properties:
                                       cors:
@@ -2595,20 +2849,24 @@ spec:
                                   minItems: 1
                                   type: array
                                 name:
+                                  description: Name of the site, or of a Service if `port` is set.
                                   maxLength: 63
                                   minLength: 1
                                   type: string
                                 namespace:
+                                  description: Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the policy.
                                   maxLength: 63
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 port:
+                                  description: Port number of the Service (policies only).
                                   maximum: 65535.0
                                   minimum: 1.0
                                   nullable: true
                                   type: integer
                                 weight:
+                                  description: Share of requests relative to the route's other sites, regardless of how many backends each has. Defaults to `1`.
                                   maximum: 1000000.0
                                   minimum: 0.0
                                   type: integer
@@ -2619,14 +2877,18 @@ spec:
                             minItems: 1
                             type: array
                           filters:
+                            description: Filters that modify or redirect requests, or modify responses.
                             items:
                               properties:
                                 cors:
+                                  description: Allows cross-origin requests from browsers.
                                   nullable: true
                                   properties:
                                     allowCredentials:
+                                      description: Allows requests with cookies or other credentials.
                                       type: boolean
                                     allowHeaders:
+                                      description: Allowed request headers, or `*` for all.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2635,6 +2897,7 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowMethods:
+                                      description: Allowed methods besides GET, HEAD and POST, or `*` for all.
                                       items:
                                         maxLength: 32
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2643,6 +2906,7 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowOrigins:
+                                      description: Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
                                         pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
@@ -2651,6 +2915,7 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     exposeHeaders:
+                                      description: Response headers that scripts may read, or `*` for all.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2659,20 +2924,25 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     maxAge:
+                                      description: Seconds for which a browser may cache the result of a preflight request. Defaults to `5`.
                                       minimum: 1.0
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
+                                  description: Modifies request headers.
                                   nullable: true
                                   properties:
                                     add:
+                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2686,6 +2956,7 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
+                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2694,13 +2965,16 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
+                                      description: Headers to set, replacing existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2718,20 +2992,25 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host'
                                     rule: '[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
+                                  description: Mirrors requests to another site.
                                   nullable: true
                                   properties:
                                     backendRef:
+                                      description: The site or Service to mirror to.
                                       properties:
                                         name:
+                                          description: Name of the site, or of a Service if `port` is set.
                                           maxLength: 63
                                           minLength: 1
                                           type: string
                                         namespace:
+                                          description: Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the policy.
                                           maxLength: 63
                                           minLength: 1
                                           nullable: true
                                           type: string
                                         port:
+                                          description: Port number of the Service (policies only).
                                           maximum: 65535.0
                                           minimum: 1.0
                                           nullable: true
@@ -2742,15 +3021,19 @@ spec:
                                       - port
                                       type: object
                                     credentials:
+                                      description: Keeps `Authorization` and `Cookie` in mirrored requests.
                                       type: boolean
                                     fraction:
+                                      description: Fraction of requests to mirror, for finer control than `percent`.
                                       nullable: true
                                       properties:
                                         denominator:
+                                          description: Denominator of the fraction. Defaults to `100`.
                                           maximum: 1000000.0
                                           minimum: 1.0
                                           type: integer
                                         numerator:
+                                          description: Numerator of the fraction.
                                           maximum: 1000000.0
                                           minimum: 0.0
                                           type: integer
@@ -2758,6 +3041,7 @@ spec:
                                       - numerator
                                       type: object
                                     percent:
+                                      description: Percentage of requests to mirror. Defaults to `100`.
                                       maximum: 100.0
                                       minimum: 0.0
                                       nullable: true
@@ -2771,14 +3055,17 @@ spec:
                                   - message: 'fraction must not be more than 1: lower numerator, or raise denominator'
                                     rule: '!has(self.fraction) || self.fraction.numerator <= (has(self.fraction.denominator) ? self.fraction.denominator : 100)'
                                 requestRedirect:
+                                  description: Responds with a redirect.
                                   nullable: true
                                   properties:
                                     hostname:
+                                      description: Host name to redirect to, without a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
+                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
@@ -2786,6 +3073,7 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
@@ -2794,10 +3082,12 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the matched prefix of the path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
                                         type:
+                                          description: Whether to replace the entire path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -2809,11 +3099,13 @@ spec:
                                       - message: path must set exactly the field that matches its type
                                         rule: has(self.replaceFullPath) == (self.type == 'ReplaceFullPath') && has(self.replacePrefixMatch) == (self.type == 'ReplacePrefixMatch')
                                     port:
+                                      description: Port to redirect to. Defaults to the port of `scheme` if that is set, or else the request's port.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       nullable: true
                                       type: integer
                                     scheme:
+                                      description: Scheme to redirect to. Defaults to the request's scheme.
                                       enum:
                                       - http
                                       - https
@@ -2821,6 +3113,7 @@ spec:
                                       nullable: true
                                       type: string
                                     statusCode:
+                                      description: Status code of the redirect. Defaults to `302`.
                                       enum:
                                       - 301
                                       - 302
@@ -2832,16 +3125,20 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
+                                  description: Modifies response headers.
                                   nullable: true
                                   properties:
                                     add:
+                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2855,6 +3152,7 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
+                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2863,13 +3161,16 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
+                                      description: Headers to set, replacing existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2887,6 +3188,7 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host'
                                     rule: '[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
+                                  description: Type of the filter.
                                   enum:
                                   - RequestHeaderModifier
                                   - ResponseHeaderModifier
@@ -2896,14 +3198,17 @@ spec:
                                   - CORS
                                   type: string
                                 urlRewrite:
+                                  description: Rewrites the URL sent to the backend.
                                   nullable: true
                                   properties:
                                     hostname:
+                                      description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
+                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
@@ -2911,6 +3216,7 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
@@ -2919,10 +3225,12 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the matched prefix of the path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
                                         type:
+                                          description: Whether to replace the entire path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -2944,26 +3252,32 @@ spec:
                             minItems: 1
                             type: array
                           matches:
+                            description: Match conditions. Defaults to all requests.
                             items:
                               properties:
                                 grpcMethod:
+                                  description: Regular expression for the method name of a gRPC call, which is the last segment of its path.
                                   maxLength: 256
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 headers:
+                                  description: Headers to match.
                                   items:
                                     properties:
                                       name:
+                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
+                                        description: How to compare the value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
+                                        description: Value or regular expression to match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -2980,6 +3294,7 @@ spec:
                                   - name
                                   x-kubernetes-list-type: map
                                 method:
+                                  description: Method to match, in uppercase. Defaults to any method.
                                   enum:
                                   - GET
                                   - HEAD
@@ -2994,14 +3309,17 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
+                                  description: Path to match, without the query. Defaults to any path.
                                   properties:
                                     type:
+                                      description: How to compare the path. Defaults to `PathPrefix`.
                                       enum:
                                       - Exact
                                       - PathPrefix
                                       - RegularExpression
                                       type: string
                                     value:
+                                      description: Path or regular expression to match. Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
                                       type: string
@@ -3012,18 +3330,22 @@ spec:
                                   - message: value must be a regular expression in RE2 syntax
                                     rule: '!has(self.type) || self.type != ''RegularExpression'' || !has(self.value) || (''''.matches(self.value) ? true : true)'
                                 queryParams:
+                                  description: Query parameters to match.
                                   items:
                                     properties:
                                       name:
+                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
+                                        description: How to compare the value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
+                                        description: Value or regular expression to match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -3044,10 +3366,12 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the route in logs, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           onSiteDown:
+                            description: How to handle requests for a site with no healthy backend. Defaults to Fail, or UseOthers if `splitBy` is set.
                             enum:
                             - Fail
                             - UseOthers
@@ -3055,9 +3379,11 @@ spec:
                             nullable: true
                             type: string
                           retry:
+                            description: Retry policy for this route.
                             nullable: true
                             properties:
                               attempts:
+                                description: Maximum number of retries after the first try. Defaults to `2`.
                                 maximum: 10.0
                                 minimum: 0.0
                                 nullable: true
@@ -3067,10 +3393,12 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Minimum delay before a retry. Defaults to no delay.
                                 maxLength: 32
                                 nullable: true
                                 type: string
                               codes:
+                                description: HTTP statuses, from 400 to 599, that trigger a retry. Defaults to 502, 503 and 504.
                                 items:
                                   maximum: 599.0
                                   minimum: 400.0
@@ -3079,6 +3407,7 @@ spec:
                                 nullable: true
                                 type: array
                               grpcCodes:
+                                description: gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. Defaults to none.
                                 items:
                                   enum:
                                   - CANCELLED
@@ -3102,6 +3431,7 @@ spec:
                                 nullable: true
                                 type: array
                               methods:
+                                description: HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Defaults to GET, HEAD and OPTIONS without a body.
                                 items:
                                   anyOf:
                                   - enum:
@@ -3114,6 +3444,7 @@ spec:
                                 type: array
                             type: object
                           sessionPersistence:
+                            description: Keeps each client on one backend, by means of a cookie or header that the sidecar sets.
                             nullable: true
                             properties:
                               absoluteTimeout:
@@ -3121,42 +3452,51 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
                                 type: string
                               cookieConfig:
+                                description: Settings of the cookie.
                                 properties:
                                   lifetimeType:
+                                    description: A Session cookie lasts until the browser is closed. Defaults to `Session`.
                                     enum:
                                     - Session
                                     - Permanent
                                     type: string
                                 type: object
                               sessionName:
+                                description: Name of the cookie or header. Defaults to a name that is unique to the route.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               type:
+                                description: Whether the sidecar sets a cookie, or a response header that the client must send back. Defaults to `Cookie`.
                                 enum:
                                 - Cookie
                                 - Header
                                 type: string
                             type: object
                           splitBy:
+                            description: 'Makes the split sticky: requests with the same authenticated user, header value or cookie value go to the same site.'
                             nullable: true
                             properties:
                               cookie:
+                                description: Name of a cookie that the application sets.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               header:
+                                description: Name of a header, such as `X-User`.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               user:
+                                description: If `true`, requests with the same authenticated client name go to the same site.
                                 enum:
                                 - true
                                 type: boolean
@@ -3165,12 +3505,14 @@ spec:
                             - message: exactly one of user, header and cookie is required
                               rule: 'has(self.user) ? !has(self.header) && !has(self.cookie) : has(self.header) != has(self.cookie)'
                           timeouts:
+                            description: Timeouts for this route, overriding the listener's.
                             properties:
                               backendRequest:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Per-try timeout, until the end of the response.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -3179,6 +3521,7 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Timeout for the entire request, including retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -3202,7 +3545,7 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change. See the policy reference.'
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -3210,9 +3553,11 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -3221,6 +3566,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535.0
                           minimum: 1.0
@@ -3232,13 +3578,16 @@ spec:
                       - namespace
                       type: object
                     sidekick:
-                      description: Built-in endpoints compatible with MinIO's sidekick load balancer. See the policy reference.
+                      description: Built-in endpoints compatible with MinIO's sidekick load balancer.
                       properties:
                         certificates:
+                          description: 'GET `/v1/certificates` returns the listener''s self-signed certificate in PEM, or 404 if it has none. Default: false.'
                           type: boolean
                         health:
+                          description: 'GET `/v1/health` returns 200 if any site has a healthy backend, and 502 otherwise. Default: false.'
                           type: boolean
                         metrics:
+                          description: 'GET `/.prometheus/metrics` returns requests, errors and bytes per backend, with the metric names of MinIO''s sidekick. Default: false.'
                           type: boolean
                       type: object
                     sites:
@@ -3256,10 +3605,14 @@ spec:
                                   not: {}
                         properties:
                           awsSigv4:
-                            description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none. See the policy reference.
+                            description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none.
                             nullable: true
                             properties:
+                              asPod:
+                                description: Makes the site the pod's own S3 endpoint.
+                                type: boolean
                               clientEndpoints:
+                                description: Host names that S3 clients use as their endpoint.
                                 items:
                                   anyOf:
                                   - enum:
@@ -3271,9 +3624,11 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: set
                               credentialsSecret:
+                                description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's `awsCredentials` or the pod's cloud identity.
                                 nullable: true
                                 properties:
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -3281,23 +3636,27 @@ spec:
                                 - name
                                 type: object
                               region:
+                                description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               service:
+                                description: 'Signing name of the AWS service, such as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               unsignedPayload:
+                                description: Leaves S3 request bodies unsigned on plaintext connections too; over TLS they are never signed.
                                 type: boolean
                             required:
                             - region
                             type: object
                           backends:
-                            description: Sources of the site's backends. Fields as in spec.http.backends.
+                            description: Sources of the site's backends.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -3322,9 +3681,11 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -3334,13 +3695,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -3350,6 +3714,7 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -3360,6 +3725,7 @@ spec:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
                                     rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -3367,9 +3733,11 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`, without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -3378,6 +3746,7 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                       maxLength: 63
                                       maximum: 65535.0
                                       minimum: 1.0
@@ -3389,6 +3758,7 @@ spec:
                                   - namespace
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                                   maximum: 1000.0
                                   minimum: 0.0
                                   type: integer
@@ -3445,17 +3815,20 @@ spec:
                                   properties:
                                     identity:
                                       not: {}
-                            description: Uses TLS for requests and health checks to the backends. Fields as in spec.tcp.backendTls.
+                            description: Uses TLS for requests and health checks to the backends.
                             nullable: true
                             properties:
                               caSecret:
+                                description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                 nullable: true
                                 properties:
                                   key:
+                                    description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                     maxLength: 253
                                     pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                     type: string
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -3463,9 +3836,11 @@ spec:
                                 - name
                                 type: object
                               clientCertificateSecret:
+                                description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                 nullable: true
                                 properties:
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -3483,9 +3858,11 @@ spec:
                                       properties:
                                         accounts:
                                           not: {}
+                                description: Mutual TLS with operator-issued identities.
                                 nullable: true
                                 properties:
                                   accounts:
+                                    description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                     items:
                                       anyOf:
                                       - enum:
@@ -3499,18 +3876,22 @@ spec:
                                     type: array
                                 type: object
                               insecureSkipVerify:
+                                description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                 type: boolean
                               maxVersion:
+                                description: Maximum TLS version. Defaults to `TLSv1.3`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               minVersion:
+                                description: Minimum TLS version. Defaults to `TLSv1.2`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               serverName:
+                                description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                 maxLength: 253
                                 nullable: true
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3546,13 +3927,14 @@ spec:
                       nullable: true
                       type: string
                     timeouts:
-                      description: Request timeouts. See the policy reference.
+                      description: Request timeouts.
                       properties:
                         connect:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for connecting to a backend, including TLS. Default: 2s.'
                           maxLength: 32
                           type: string
                         firstByte:
@@ -3560,6 +3942,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Time to wait for the response to a GET or HEAD before it may be retried on another backend.
                           maxLength: 32
                           type: string
                         idle:
@@ -3567,6 +3950,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Fails a request that makes no progress in either direction for this long. Default: 5m.'
                           maxLength: 32
                           type: string
                         keepAlive:
@@ -3574,6 +3958,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'How long an idle backend connection is kept open. Default: 3s.'
                           maxLength: 32
                           type: string
                         total:
@@ -3581,6 +3966,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Timeout for the entire request, including retries and bodies. Defaults to no timeout.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -3616,6 +4002,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -3623,21 +4010,25 @@ spec:
                           - name
                           type: object
                         clientCa:
-                          description: Requests client certificates (mutual TLS). See the policy reference.
+                          description: Requests client certificates (mutual TLS).
                           nullable: true
                           properties:
                             mode:
+                              description: 'Required rejects clients without a certificate; Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
+                              description: Secret with the CA certificates used to verify clients.
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -3648,10 +4039,11 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: Uses the sidecar's operator-issued identity as the certificate. See the policy reference.
+                          description: Uses the sidecar's operator-issued identity as the certificate.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 anyOf:
                                 - enum:
@@ -3672,10 +4064,11 @@ spec:
                           - TLSv1.3
                           type: string
                         selfSigned:
-                          description: Uses a self-signed certificate that each sidecar generates at startup. See the policy reference.
+                          description: Uses a self-signed certificate that each sidecar generates at startup.
                           nullable: true
                           properties:
                             hosts:
+                              description: Host names and IP addresses to include in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3693,20 +4086,24 @@ spec:
                       - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context. See the policy reference.
+                      description: Traces each request using W3C Trace Context.
                       nullable: true
                       properties:
                         export:
+                          description: Sends a span for each sampled request to an OpenTelemetry collector.
                           nullable: true
                           properties:
                             headersSecret:
+                              description: 'Secret with headers for the collector, such as an API key, one `Name: value` per line.'
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the headers. Default: headers.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -3714,20 +4111,25 @@ spec:
                               - name
                               type: object
                             serviceName:
+                              description: 'Value of `service.name` in spans. Default: sidecar.'
                               maxLength: 255
                               minLength: 1
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -3735,9 +4137,11 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -3745,9 +4149,11 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -3761,18 +4167,22 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3790,6 +4200,7 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL of the collector's traces endpoint, such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
                               type: string
                           required:
@@ -3801,6 +4212,7 @@ spec:
                           - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
+                          description: 'Samples one in this many new traces, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
@@ -3896,6 +4308,7 @@ spec:
                     items:
                       properties:
                         name:
+                          description: Name of the Secret in the pod's namespace.
                           maxLength: 253
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                           type: string
@@ -3908,25 +4321,29 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                   livenessProbe:
-                    description: Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3 failures. See the policy reference.
+                    description: Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3 failures.
                     nullable: true
                     properties:
                       failureThreshold:
+                        description: Number of consecutive failures after which the kubelet restarts the sidecar.
                         maximum: 86400.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       initialDelaySeconds:
+                        description: Seconds between the container's start and the first probe.
                         maximum: 3600.0
                         minimum: 0.0
                         nullable: true
                         type: integer
                       periodSeconds:
+                        description: Seconds between probes.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       timeoutSeconds:
+                        description: Seconds after which a probe fails.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
@@ -3966,10 +4383,11 @@ spec:
                     - Restart
                     type: string
                   proxy:
-                    description: Forward proxy for the sidecar's requests to STS, cache stores and token issuers. See the policy reference.
+                    description: Forward proxy for the sidecar's requests to STS, cache stores and token issuers.
                     nullable: true
                     properties:
                       noProxy:
+                        description: 'Hosts that bypass the proxy: domains and IP addresses, each with an optional port, and CIDR ranges.'
                         items:
                           maxLength: 260
                           pattern: ^[-A-Za-z0-9*._:/\[\]]+$
@@ -3982,18 +4400,22 @@ spec:
                         - enum:
                           - http(s)://HOST[:PORT][/PATH]
                         - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                        description: URL of a proxy that needs no credentials, such as `http://proxy.example.com:3128`.
                         maxLength: 2048
                         nullable: true
                         type: string
                       urlSecret:
+                        description: Secret with the URL of a proxy that needs credentials, such as `http://USER:PASSWORD@proxy.example.com:3128`.
                         nullable: true
                         properties:
                           key:
                             default: url
+                            description: Key in the Secret that holds the URL.
                             maxLength: 253
                             pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                             type: string
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
@@ -4008,10 +4430,11 @@ spec:
                     default:
                       limits: {}
                       requests: {}
-                    description: CPU, memory and ephemeral storage requests and limits for the sidecar. See the policy reference.
+                    description: CPU, memory and ephemeral storage requests and limits for the sidecar.
                     properties:
                       limits:
                         default: {}
+                        description: Resource limits. Defaults to `128Mi` memory and no CPU limit.
                         properties:
                           cpu:
                             anyOf:
@@ -4019,6 +4442,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4030,6 +4454,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4041,6 +4466,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4049,6 +4475,7 @@ spec:
                         type: object
                       requests:
                         default: {}
+                        description: Resources that the scheduler reserves. Defaults to `50m` CPU and `32Mi` memory.
                         properties:
                           cpu:
                             anyOf:
@@ -4056,6 +4483,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4067,6 +4495,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4078,6 +4507,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4093,10 +4523,11 @@ spec:
                     - message: 'requests.ephemeral-storage must not be more than limits.ephemeral-storage: raise the limit or lower the request'
                       rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage) || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage))) <= 0'
                   rollout:
-                    description: Rolls out a new image, from the policy or the operator, to a fraction of new pods first. See the policy reference.
+                    description: Rolls out a new image, from the policy or the operator, to a fraction of new pods first.
                     nullable: true
                     properties:
                       approvedImage:
+                        description: Promotes this image to all new pods immediately, even after a halted rollout.
                         maxLength: 512
                         nullable: true
                         pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
@@ -4107,10 +4538,12 @@ spec:
                           - 1% to 100%
                         - pattern: ^([1-9][0-9]?|100)%$
                         default: 10%
+                        description: Percentage of new pods that get the new image first.
                         maxLength: 4
                         type: string
                       proceed:
                         default: Automatic
+                        description: Automatic promotes the image to all new pods once `window` has elapsed.
                         enum:
                         - Automatic
                         - Manual
@@ -4121,6 +4554,7 @@ spec:
                           - 1500ms, 5s, 1h30m...
                         - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         default: 10m
+                        description: How long the first canary pod must run before all new pods get the image.
                         maxLength: 32
                         type: string
                     type: object
@@ -4131,25 +4565,29 @@ spec:
                     nullable: true
                     type: integer
                   startupProbe:
-                    description: Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600 failures. Fields as in spec.injection.livenessProbe.
+                    description: Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600 failures.
                     nullable: true
                     properties:
                       failureThreshold:
+                        description: Number of consecutive failures after which the kubelet restarts the sidecar.
                         maximum: 86400.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       initialDelaySeconds:
+                        description: Seconds between the container's start and the first probe.
                         maximum: 3600.0
                         minimum: 0.0
                         nullable: true
                         type: integer
                       periodSeconds:
+                        description: Seconds between probes.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       timeoutSeconds:
+                        description: Seconds after which a probe fails.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
@@ -4157,19 +4595,22 @@ spec:
                     type: object
                   volumeMounts:
                     default: []
-                    description: Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. See the policy reference.
+                    description: Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache.
                     items:
                       properties:
                         mountPath:
+                          description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
                           pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
                           type: string
                         name:
+                          description: Name of the volume in the pod.
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
+                          description: 'Mounts the volume read-only. Default: false.'
                           type: boolean
                       required:
                       - mountPath
@@ -4190,7 +4631,7 @@ spec:
                     type: boolean
                 type: object
               kv:
-                description: A key-value store on 127.0.0.1, shared by all pods of the policy. See the policy reference.
+                description: A key-value store on 127.0.0.1, shared by all pods of the policy.
                 nullable: true
                 properties:
                   maxSize:
@@ -4200,25 +4641,30 @@ spec:
                     - multipleOf: 1
                       pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                     default: 64Mi
+                    description: Size of the store, of which keys and values can use 80%.
                     maxLength: 24
                     maximum: 999999999.0
                     minimum: 0.0
                     nullable: true
                     x-kubernetes-int-or-string: true
                   name:
+                    description: Name of the store, which all policies in the namespace that use this name share. Defaults to the policy's name.
                     maxLength: 55
                     nullable: true
                     pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   port:
                     default: 7070
+                    description: Port of the store's HTTP API.
                     maximum: 65535.0
                     minimum: 1.0
                     type: integer
                   redis:
+                    description: Also serves the store to Redis clients, on loopback.
                     nullable: true
                     properties:
                       cacheDatabases:
+                        description: Databases, from 0 to 15, whose oldest keys are evicted when the store is full.
                         items:
                           maximum: 15.0
                           minimum: 0.0
@@ -4227,14 +4673,17 @@ spec:
                         type: array
                       port:
                         default: 6379
+                        description: Port for Redis clients.
                         maximum: 65535.0
                         minimum: 1.0
                         type: integer
                       waitForPeers:
                         default: true
+                        description: Acknowledges a write once the reachable peers have it, or after a second.
                         type: boolean
                     type: object
                   snapshot:
+                    description: Writes snapshots, so that data survives even if all sidecars stop.
                     nullable: true
                     properties:
                       interval:
@@ -4243,9 +4692,11 @@ spec:
                           - 1500ms, 5s, 1h30m...
                         - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         default: 5m
+                        description: Interval between snapshots.
                         maxLength: 32
                         type: string
                       mountPath:
+                        description: Directory under one of `injection.volumeMounts`, with space for twice the data.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -4398,15 +4849,17 @@ spec:
                                       properties:
                                         method:
                                           not: {}
-                                description: gRPC service and method to match. See the policy reference.
+                                description: gRPC service and method to match.
                                 nullable: true
                                 properties:
                                   method:
+                                    description: The method, such as `Charge`. Defaults to all methods.
                                     maxLength: 256
                                     nullable: true
                                     pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
                                     type: string
                                   service:
+                                    description: The service with its package, such as `pay.Pay`.
                                     maxLength: 256
                                     pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
                                     type: string
@@ -4429,16 +4882,18 @@ spec:
                                 nullable: true
                                 type: string
                               path:
-                                description: Path to match, without the query. Defaults to any path. Fields as in spec.http.authentication.public.path.
+                                description: Path to match, without the query. Defaults to any path.
                                 nullable: true
                                 properties:
                                   type:
+                                    description: How to compare the path. Defaults to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
+                                    description: Path or regular expression to match. Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
                                     type: string
@@ -4511,7 +4966,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   open:
-                    description: Ports that accept every caller, even in plaintext, such as those for an ingress controller or Prometheus. See the policy reference.
+                    description: Ports that accept every caller, even in plaintext, such as those for an ingress controller or Prometheus.
                     items:
                       allOf:
                       - anyOf:
@@ -4525,6 +4980,7 @@ spec:
                                 not: {}
                       properties:
                         ports:
+                          description: Container ports to open.
                           items:
                             maximum: 65535.0
                             minimum: 1.0
@@ -4533,6 +4989,7 @@ spec:
                           minItems: 1
                           type: array
                         to:
+                          description: Names of the ServiceAccounts in this namespace whose pods open the ports. Defaults to all accounts.
                           items:
                             maxLength: 253
                             pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
@@ -4569,16 +5026,20 @@ spec:
                 type: object
               namespaceSelector:
                 default: {}
-                description: Selects the namespaces that this policy applies to. Defaults to all namespaces. See the policy reference.
+                description: Selects the namespaces that this policy applies to. Defaults to all namespaces.
                 properties:
                   matchExpressions:
+                    description: matchExpressions is a list of label selector requirements.
                     items:
                       properties:
                         key:
+                          description: key is the label key that the selector applies to.
                           type: string
                         operator:
+                          description: operator represents a key's relationship to a set of values.
                           type: string
                         values:
+                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -4590,20 +5051,25 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
+                    description: matchLabels is a map of {key,value} pairs.
                     type: object
                 type: object
               podSelector:
                 default: {}
-                description: Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace. Fields as in spec.namespaceSelector.
+                description: Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace.
                 properties:
                   matchExpressions:
+                    description: matchExpressions is a list of label selector requirements.
                     items:
                       properties:
                         key:
+                          description: key is the label key that the selector applies to.
                           type: string
                         operator:
+                          description: operator represents a key's relationship to a set of values.
                           type: string
                         values:
+                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -4615,6 +5081,7 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
+                    description: matchLabels is a map of {key,value} pairs.
                     type: object
                 type: object
               priority:
@@ -4624,6 +5091,206 @@ spec:
                 maximum: 1000000.0
                 minimum: -1000000.0
                 type: integer
+              s3:
+                allOf:
+                - anyOf:
+                  - properties:
+                      caSecret:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        caSecret:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      credentialsSecret:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        credentialsSecret:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      endpoint:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        endpoint:
+                          not: {}
+                description: Caches S3 for unmodified applications. Adds the HTTP listener `s3` on 127.0.0.1:15469, and sets `AWS_ENDPOINT_URL_S3` in new pods. The sidecar signs the requests, so every caller in the pod acts as the pod's role.
+                nullable: true
+                properties:
+                  caSecret:
+                    description: Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
+                    nullable: true
+                    properties:
+                      key:
+                        default: ca.crt
+                        description: Key in the Secret that holds the PEM certificates.
+                        maxLength: 253
+                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        type: string
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  cache:
+                    allOf:
+                    - anyOf:
+                      - properties:
+                          immutable:
+                            enum:
+                            - 'any but empty: set or remove this key'
+                      - not:
+                          properties:
+                            immutable:
+                              not: {}
+                    description: Settings of the cache. Defaults to 1Gi of local disk.
+                    nullable: true
+                    properties:
+                      group:
+                        description: Pools the disks of the pods that have the same cache name and ServiceAccount.
+                        nullable: true
+                        properties:
+                          members:
+                            description: Makes the pods readers of another policy's group, which outlives them.
+                            nullable: true
+                            properties:
+                              account:
+                                description: The ServiceAccount that a member must have. Defaults to the one in the same namespace whose name is `policy`.
+                                maxLength: 317
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                type: string
+                              policy:
+                                description: The members' `cache.name`, which defaults to the name of their SidecarPolicy in the same namespace.
+                                maxLength: 253
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                type: string
+                            required:
+                            - policy
+                            type: object
+                          port:
+                            description: Port on the pod's IP for the other members. Defaults to 15474, plus one for each earlier listener that has a group.
+                            maximum: 65535.0
+                            minimum: 1.0
+                            nullable: true
+                            type: integer
+                          readers:
+                            description: ServiceAccounts besides the members' own that may read through the group.
+                            items:
+                              maxLength: 317
+                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                              type: string
+                            maxItems: 64
+                            type: array
+                        type: object
+                      immutable:
+                        description: Limits `revalidateAfter` to the paths of objects that never change, such as `*.parquet` or `/BUCKET/models/*`.
+                        items:
+                          maxLength: 1024
+                          pattern: ^[/*][^?#\s]*$
+                          type: string
+                        maxItems: 64
+                        minItems: 1
+                        nullable: true
+                        type: array
+                      kmsObjects:
+                        description: Whether KMS-encrypted objects are cached. Defaults to `Bypass`.
+                        enum:
+                        - Bypass
+                        - Allow
+                        type: string
+                      local:
+                        description: The cache on local disk, whose files are not encrypted.
+                        nullable: true
+                        properties:
+                          capacity:
+                            anyOf:
+                            - enum:
+                              - 512Ki, 10Mi, 1.5Gi...
+                            - multipleOf: 1
+                              pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            default: 1Gi
+                            description: Maximum disk space, at least 1Mi.
+                            maxLength: 24
+                            maximum: 999999999.0
+                            minimum: 0.0
+                            nullable: true
+                            x-kubernetes-int-or-string: true
+                          directory:
+                            description: Directory for the cache's files.
+                            maxLength: 1024
+                            minLength: 1
+                            nullable: true
+                            type: string
+                        type: object
+                      members:
+                        description: Reads through the permanent members that have this name for their cache and their ServiceAccount.
+                        maxLength: 63
+                        nullable: true
+                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                      name:
+                        description: Name of the cache's group, and of its data on disk. Defaults to `kv.name`, or else the policy's name.
+                        maxLength: 55
+                        nullable: true
+                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                      revalidateAfter:
+                        anyOf:
+                        - enum:
+                          - 1500ms, 5s, 1h30m...
+                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        description: Time for which a role that the store has allowed to read an object gets hits without another request. Defaults to the time that `members` have, or else `0s`.
+                        maxLength: 32
+                        nullable: true
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: members cannot be used with name, local or group, which belong in the members' policy
+                      rule: '!has(self.members) || !(has(self.name) || has(self.local) || has(self.group))'
+                  credentialsSecret:
+                    description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the pod's role, from IRSA, EKS Pod Identity or `awsCredentials`.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  endpoint:
+                    anyOf:
+                    - enum:
+                      - http(s)://HOST[:PORT][/PATH]
+                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    description: URL of another store, such as `http://minio:9000`. Defaults to AWS's endpoint for `region`.
+                    maxLength: 2048
+                    nullable: true
+                    type: string
+                  region:
+                    description: Region of the buckets, such as `eu-central-1`.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - region
+                type: object
+                x-kubernetes-validations:
+                - message: 'endpoint must not have a path: clients name the bucket'
+                  rule: '!has(self.endpoint) || self.endpoint.matches(''://[^/]+/?$'')'
+                - message: caSecret needs an https endpoint
+                  rule: '!has(self.caSecret) || !has(self.endpoint) || self.endpoint.startsWith(''https:'')'
               tcp:
                 description: TCP listeners that the sidecar opens for the application. Each connection is proxied unchanged to one backend.
                 items:
@@ -4648,17 +5315,20 @@ spec:
                             not: {}
                   properties:
                     accessLog:
-                      description: Logs one line to standard output when a connection ends. See the policy reference.
+                      description: Logs one line to standard output when a connection ends.
                       nullable: true
                       properties:
                         errorsOnly:
+                          description: Logs only connections and sessions that ended abnormally.
                           type: boolean
                         format:
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
+                          description: 'Logs one in this many connections or sessions, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
@@ -4672,14 +5342,16 @@ spec:
                       maxLength: 112
                       type: string
                     backendLimits:
-                      description: Concurrency limits per backend, for this sidecar. See the policy reference.
+                      description: Concurrency limits per backend, for this sidecar.
                       properties:
                         maxConnections:
+                          description: Maximum connections per backend. Defaults to unlimited.
                           maximum: 1000000.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         maxQueued:
+                          description: 'Maximum queued clients. Default: 1024.'
                           maximum: 65536.0
                           minimum: 0.0
                           type: integer
@@ -4688,6 +5360,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Time in the queue after which a client is disconnected. Default: 5s.'
                           maxLength: 32
                           type: string
                       type: object
@@ -4722,10 +5395,12 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -4737,6 +5412,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -4754,10 +5430,11 @@ spec:
                                 properties:
                                   accounts:
                                     not: {}
-                          description: Mutual TLS with operator-issued identities. See the policy reference.
+                          description: Mutual TLS with operator-issued identities.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                               items:
                                 anyOf:
                                 - enum:
@@ -4807,10 +5484,11 @@ spec:
                       - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                         rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                     backends:
-                      description: Backend sources, balanced as one set. Defaults to the captured Service or host, if any. Fields as in spec.http.backends.
+                      description: Backend sources, balanced as one set. Defaults to the captured Service or host, if any.
                       items:
                         properties:
                           addresses:
+                            description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                             items:
                               maxLength: 80
                               not:
@@ -4835,9 +5513,11 @@ spec:
                             nullable: true
                             type: array
                           dns:
+                            description: The addresses of a DNS name, re-resolved when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends. Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -4847,13 +5527,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535.0
                                 minimum: 1.0
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -4863,6 +5546,7 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -4873,6 +5557,7 @@ spec:
                             - message: 'port is required for address records, and must be left out with record: Srv'
                               rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                           service:
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -4880,9 +5565,11 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -4891,6 +5578,7 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                 maxLength: 63
                                 maximum: 65535.0
                                 minimum: 1.0
@@ -4902,6 +5590,7 @@ spec:
                             - namespace
                             type: object
                           weight:
+                            description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                             maximum: 1000.0
                             minimum: 0.0
                             type: integer
@@ -4936,15 +5625,1163 @@ spec:
                             properties:
                               tls:
                                 not: {}
-                      description: Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is set. See the policy reference.
+                      description: Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is set.
                       properties:
                         enabled:
+                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
+                          description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
                         http:
+                          description: Sends an HTTP GET, often to another port.
+                          nullable: true
+                          properties:
+                            expectedStatuses:
+                              description: 'Status codes that count as healthy, each a code or a range such as `200-299`. Default: [200].'
+                              items:
+                                anyOf:
+                                - enum:
+                                  - 404, 200-299...
+                                - multipleOf: 1
+                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                maxLength: 7
+                                maximum: 599.0
+                                minimum: 100.0
+                                x-kubernetes-int-or-string: true
+                              maxItems: 16
+                              minItems: 1
+                              type: array
+                              x-kubernetes-validations:
+                              - message: a range must be ascending, with the smaller code first, as in 200-299
+                                rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                            host:
+                              anyOf:
+                              - enum:
+                                - HOST or HOST:PORT
+                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              description: Host header. Defaults to the backend's address.
+                              maxLength: 259
+                              nullable: true
+                              type: string
+                            path:
+                              anyOf:
+                              - enum:
+                                - a path that starts with /
+                              - pattern: ^/[!-~]*$
+                              description: Path to request.
+                              maxLength: 1024
+                              type: string
+                          required:
+                          - path
+                          type: object
+                        interval:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default: 5s.'
+                          maxLength: 32
+                          type: string
+                        jitterPercent:
+                          description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
+                          maximum: 100.0
+                          minimum: 0.0
+                          type: integer
+                        mysql:
+                          description: Logs in to a MySQL or MariaDB server.
+                          nullable: true
+                          properties:
+                            user:
+                              description: 'User to log in as. Default: sidecar.'
+                              maxLength: 32
+                              pattern: ^[^\x00-\x1F\x7F]+$
+                              type: string
+                          type: object
+                        panic:
+                          description: 'Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. Default: true.'
+                          type: boolean
+                        port:
+                          description: Port to send checks to. Defaults to the backend's port.
+                          maximum: 65535.0
+                          minimum: 1.0
+                          nullable: true
+                          type: integer
+                        postgres:
+                          description: Checks that a PostgreSQL server accepts sessions, and optionally its role.
+                          nullable: true
+                          properties:
+                            database:
+                              description: Database to connect to. Defaults to the user name.
+                              maxLength: 128
+                              nullable: true
+                              pattern: ^[^\x00-\x1F\x7F]+$
+                              type: string
+                            passwordSecret:
+                              description: Secret with the password.
+                              nullable: true
+                              properties:
+                                key:
+                                  description: 'Key in the Secret that holds the password. Default: password.'
+                                  maxLength: 253
+                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  type: string
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            role:
+                              description: Logs in and requires this role.
+                              enum:
+                              - Primary
+                              - Replica
+                              - null
+                              nullable: true
+                              type: string
+                            user:
+                              description: 'User to log in as. Default: sidecar.'
+                              maxLength: 128
+                              pattern: ^[^\x00-\x1F\x7F]+$
+                              type: string
+                          type: object
+                        redis:
+                          description: Checks that a Redis server responds, and optionally its role.
+                          nullable: true
+                          properties:
+                            passwordSecret:
+                              description: Secret with the password.
+                              nullable: true
+                              properties:
+                                key:
+                                  description: 'Key in the Secret that holds the password. Default: password.'
+                                  maxLength: 253
+                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  type: string
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            role:
+                              description: Requires this role, as reported by ROLE.
+                              enum:
+                              - Master
+                              - Replica
+                              - null
+                              nullable: true
+                              type: string
+                            user:
+                              description: ACL user name. Defaults to `default`.
+                              maxLength: 128
+                              nullable: true
+                              pattern: ^[^\x00-\x1F\x7F]+$
+                              type: string
+                          type: object
+                          x-kubernetes-validations:
+                          - message: user needs passwordSecret
+                            rule: '!has(self.user) || has(self.passwordSecret)'
+                        timeout:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
+                          maxLength: 32
+                          type: string
+                        tls:
+                          description: TLS settings for the check, overriding backendTls.
+                          nullable: true
+                          properties:
+                            caSecret:
+                              description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
+                              nullable: true
+                              properties:
+                                key:
+                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
+                                  maxLength: 253
+                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  type: string
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            clientCertificateSecret:
+                              description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
+                              nullable: true
+                              properties:
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            identity:
+                              description: Mutual TLS with operator-issued identities.
+                              nullable: true
+                              properties:
+                                accounts:
+                                  description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
+                                  items:
+                                    anyOf:
+                                    - enum:
+                                      - NAMESPACE/ACCOUNT
+                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                    maxLength: 317
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                              type: object
+                            insecureSkipVerify:
+                              description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
+                              type: boolean
+                            maxVersion:
+                              description: Maximum TLS version. Defaults to `TLSv1.3`.
+                              enum:
+                              - TLSv1.2
+                              - TLSv1.3
+                              type: string
+                            minVersion:
+                              description: Minimum TLS version. Defaults to `TLSv1.2`.
+                              enum:
+                              - TLSv1.2
+                              - TLSv1.3
+                              type: string
+                            serverName:
+                              description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
+                              maxLength: 253
+                              nullable: true
+                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              type: string
+                          type: object
+                          x-kubernetes-validations:
+                          - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
+                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                          - message: minVersion must not be newer than maxVersion
+                            rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                          - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
+                            rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                        udp:
+                          description: Sends a datagram and waits for a reply.
+                          nullable: true
+                          properties:
+                            expect:
+                              description: Expected reply prefix, as text.
+                              maxLength: 1024
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            expectHex:
+                              description: Expected reply prefix, as hex.
+                              maxLength: 2048
+                              nullable: true
+                              pattern: ^([0-9A-Fa-f]{2})+$
+                              type: string
+                            send:
+                              description: Payload to send, as text.
+                              maxLength: 1024
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            sendHex:
+                              description: Payload to send, as hex.
+                              maxLength: 2048
+                              nullable: true
+                              pattern: ^([0-9A-Fa-f]{2})+$
+                              type: string
+                          type: object
+                          x-kubernetes-validations:
+                          - message: exactly one of send and sendHex is required
+                            rule: has(self.send) != has(self.sendHex)
+                          - message: 'expect and expectHex cannot both be set: remove one of them'
+                            rule: '!has(self.expect) || !has(self.expectHex)'
+                        unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark a backend down. Default: 1.'
+                          maximum: 100.0
+                          minimum: 1.0
+                          type: integer
+                      type: object
+                      x-kubernetes-validations:
+                      - message: interval and timeout must be longer than zero
+                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'') && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                      - message: 'only one of http, postgres, mysql, redis and udp is allowed: remove the others'
+                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1 : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1 : 0) + (has(self.udp) ? 1 : 0) <= 1'
+                      - message: 'a udp check cannot use TLS: remove tls, or use an http check'
+                        rule: '!has(self.tls) || !has(self.udp)'
+                      - message: 'checks take their identity from backendTls: remove tls.identity'
+                        rule: '!has(self.tls) || !has(self.tls.identity)'
+                    hostnames:
+                      description: Intercepts traffic to an external host such as `db.example.com` on `port`.
+                      items:
+                        anyOf:
+                        - enum:
+                          - a lowercase host name without a port or wildcard
+                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*$
+                        maxLength: 253
+                        type: string
+                      maxItems: 1
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-type: set
+                      x-kubernetes-validations:
+                      - message: 'localhost is the pod itself and cannot be captured: use another name'
+                        rule: '!(''localhost'' in self)'
+                      - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
+                        rule: self.all(name, name.matches('[a-z-]'))
+                    keepAlive:
+                      description: 'TCP keepalive: detects dead peers on idle connections.'
+                      properties:
+                        after:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Idle time before the first probe. Default: 30s.'
+                          maxLength: 32
+                          type: string
+                        interval:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between unanswered probes. Default: 5s.'
+                          maxLength: 32
+                          type: string
+                        probes:
+                          description: 'Number of unanswered probes that close the connection. Default: 3.'
+                          maximum: 100.0
+                          minimum: 1.0
+                          type: integer
+                      type: object
+                      x-kubernetes-validations:
+                      - message: after and interval must be longer than zero
+                        rule: '(has(self.after) ? self.after : ''30s'').matches(''[1-9]'') && (has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')'
+                    name:
+                      description: Name of the listener in logs, metrics and errors.
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    onBackendDown:
+                      description: 'How to handle open connections to a backend that is marked down. Default: Keep.'
+                      enum:
+                      - Keep
+                      - Close
+                      type: string
+                    outlierDetection:
+                      description: Passive health checks.
+                      properties:
+                        baseEjectionTime:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Duration of the first ejection. Default: 30s.'
+                          maxLength: 32
+                          type: string
+                        consecutiveErrors:
+                          description: 'Number of consecutive failures that eject a backend. Default: 5.'
+                          maximum: 1000.0
+                          minimum: 0.0
+                          type: integer
+                        maxEjectedPercent:
+                          description: 'Maximum percentage of a site''s usable backends that can be ejected, rounded down. Default: 50.'
+                          maximum: 100.0
+                          minimum: 0.0
+                          type: integer
+                        maxEjectionTime:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Maximum duration of an ejection. Default: 5m.'
+                          maxLength: 32
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: baseEjectionTime must be longer than zero and at most maxEjectionTime
+                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime) ? self.maxEjectionTime : ''5m''))'
+                    port:
+                      description: Port to listen on.
+                      maximum: 65535.0
+                      minimum: 1.0
+                      nullable: true
+                      type: integer
+                      x-kubernetes-validations:
+                      - message: 'port must not be 15470, where the sidecar serves /live, /ready and /metrics: choose another'
+                        rule: self != 15470
+                    protocol:
+                      description: Application protocol to inspect.
+                      enum:
+                      - Postgres
+                      - null
+                      nullable: true
+                      type: string
+                    proxyProtocol:
+                      description: PROXY protocol settings.
+                      properties:
+                        accept:
+                          description: 'Requires a PROXY protocol v1 or v2 header and closes connections without one. Default: false.'
+                          type: boolean
+                        send:
+                          description: PROXY protocol version to send to backends, before any TLS handshake.
+                          enum:
+                          - V1
+                          - V2
+                          - null
+                          nullable: true
+                          type: string
+                      type: object
+                    rebalance:
+                      description: When a backend joins or recovers, closes excess connections to other backends, longest idle first, so that clients reconnect.
+                      nullable: true
+                      properties:
+                        connectionsPerSecond:
+                          description: 'Maximum connections that each sidecar closes per second. Default: 1.'
+                          maximum: 1000.0
+                          minimum: 1.0
+                          type: integer
+                        quiet:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Minimum idle time before rebalancing closes a connection. Default: 5s.'
+                          maxLength: 32
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: quiet must be longer than zero
+                        rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
+                    routes:
+                      description: Routes connections by TLS server name (SNI), without terminating TLS.
+                      items:
+                        properties:
+                          backends:
+                            description: Backend sources, balanced as one set.
+                            items:
+                              properties:
+                                addresses:
+                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
+                                  items:
+                                    maxLength: 80
+                                    not:
+                                      not:
+                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
+                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                    - message: IPv4 octets must be 0 to 255
+                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                    - message: a port must be a number from 1 to 65535
+                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                    - message: 'an address must not have more than one range: list several addresses instead'
+                                      rule: '!self.matches(''\\{.*\\{'')'
+                                    - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                    - message: must be a valid IPv6 address, as in [fd00::1]:9000
+                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                  maxItems: 16
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                dns:
+                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
+                                  nullable: true
+                                  properties:
+                                    groupBy:
+                                      description: How addresses are grouped into backends. Defaults to `Address`.
+                                      enum:
+                                      - Address
+                                      - ReverseName
+                                      type: string
+                                    host:
+                                      anyOf:
+                                      - enum:
+                                        - a host name alone
+                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
+                                      maxLength: 253
+                                      type: string
+                                    port:
+                                      description: Port to use with each address.
+                                      maximum: 65535.0
+                                      minimum: 1.0
+                                      type: integer
+                                    record:
+                                      description: Record type. Defaults to `Addresses`.
+                                      enum:
+                                      - Addresses
+                                      - Srv
+                                      type: string
+                                    refresh:
+                                      anyOf:
+                                      - enum:
+                                        - 1500ms, 5s, 1h30m...
+                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
+                                      maxLength: 32
+                                      nullable: true
+                                      type: string
+                                  required:
+                                  - host
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: 'port is required for address records, and must be left out with record: Srv'
+                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                                service:
+                                  description: The endpoints of a Kubernetes Service.
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      anyOf:
+                                      - enum:
+                                        - NAME alone, with the namespace in its own field
+                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`, without its namespace or domain.
+                                      maxLength: 63
+                                      type: string
+                                    namespace:
+                                      description: Namespace of the Service. Defaults to the policy's namespace.
+                                      maxLength: 63
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    port:
+                                      anyOf:
+                                      - {}
+                                      - {}
+                                      description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
+                                      maxLength: 63
+                                      maximum: 65535.0
+                                      minimum: 1.0
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      x-kubernetes-int-or-string: true
+                                  required:
+                                  - name
+                                  - namespace
+                                  type: object
+                                weight:
+                                  description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
+                                  maximum: 1000.0
+                                  minimum: 0.0
+                                  type: integer
+                              type: object
+                              x-kubernetes-validations:
+                              - message: exactly one of service, addresses and dns is required
+                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                            maxItems: 4
+                            minItems: 1
+                            type: array
+                          name:
+                            description: Name of the route in logs and metrics.
+                            maxLength: 63
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            type: string
+                            x-kubernetes-validations:
+                            - message: '"all" is reserved for connections without a route: choose another name'
+                              rule: self != 'all'
+                          serverNames:
+                            description: Server names to match, such as `a.example.com`, or `*.example.com` for all subdomains.
+                            items:
+                              maxLength: 253
+                              pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
+                              type: string
+                            maxItems: 16
+                            minItems: 1
+                            type: array
+                            x-kubernetes-list-type: set
+                        required:
+                        - backends
+                        - name
+                        - serverNames
+                        type: object
+                      maxItems: 16
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - name
+                      x-kubernetes-list-type: map
+                    service:
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
+                      nullable: true
+                      properties:
+                        name:
+                          anyOf:
+                          - enum:
+                            - NAME alone, with the namespace in its own field
+                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without its namespace or domain.
+                          maxLength: 63
+                          type: string
+                        namespace:
+                          description: Namespace of the Service. Defaults to the policy's namespace.
+                          maxLength: 63
+                          nullable: true
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          type: string
+                        port:
+                          anyOf:
+                          - {}
+                          - {}
+                          description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
+                          maxLength: 63
+                          maximum: 65535.0
+                          minimum: 1.0
+                          nullable: true
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          x-kubernetes-int-or-string: true
+                      required:
+                      - name
+                      - namespace
+                      type: object
+                    sites:
+                      description: Sites in failover order, instead of `backends`.
+                      items:
+                        properties:
+                          backends:
+                            description: Backend sources, balanced as one set.
+                            items:
+                              properties:
+                                addresses:
+                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
+                                  items:
+                                    maxLength: 80
+                                    not:
+                                      not:
+                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
+                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                    - message: IPv4 octets must be 0 to 255
+                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                    - message: a port must be a number from 1 to 65535
+                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                    - message: 'an address must not have more than one range: list several addresses instead'
+                                      rule: '!self.matches(''\\{.*\\{'')'
+                                    - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                    - message: must be a valid IPv6 address, as in [fd00::1]:9000
+                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                  maxItems: 16
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                dns:
+                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
+                                  nullable: true
+                                  properties:
+                                    groupBy:
+                                      description: How addresses are grouped into backends. Defaults to `Address`.
+                                      enum:
+                                      - Address
+                                      - ReverseName
+                                      type: string
+                                    host:
+                                      anyOf:
+                                      - enum:
+                                        - a host name alone
+                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
+                                      maxLength: 253
+                                      type: string
+                                    port:
+                                      description: Port to use with each address.
+                                      maximum: 65535.0
+                                      minimum: 1.0
+                                      type: integer
+                                    record:
+                                      description: Record type. Defaults to `Addresses`.
+                                      enum:
+                                      - Addresses
+                                      - Srv
+                                      type: string
+                                    refresh:
+                                      anyOf:
+                                      - enum:
+                                        - 1500ms, 5s, 1h30m...
+                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
+                                      maxLength: 32
+                                      nullable: true
+                                      type: string
+                                  required:
+                                  - host
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: 'port is required for address records, and must be left out with record: Srv'
+                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                                service:
+                                  description: The endpoints of a Kubernetes Service.
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      anyOf:
+                                      - enum:
+                                        - NAME alone, with the namespace in its own field
+                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`, without its namespace or domain.
+                                      maxLength: 63
+                                      type: string
+                                    namespace:
+                                      description: Namespace of the Service. Defaults to the policy's namespace.
+                                      maxLength: 63
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    port:
+                                      anyOf:
+                                      - {}
+                                      - {}
+                                      description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
+                                      maxLength: 63
+                                      maximum: 65535.0
+                                      minimum: 1.0
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      x-kubernetes-int-or-string: true
+                                  required:
+                                  - name
+                                  - namespace
+                                  type: object
+                                weight:
+                                  description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
+                                  maximum: 1000.0
+                                  minimum: 0.0
+                                  type: integer
+                              type: object
+                              x-kubernetes-validations:
+                              - message: exactly one of service, addresses and dns is required
+                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                            maxItems: 4
+                            minItems: 1
+                            type: array
+                          name:
+                            description: Name of the site in logs and metrics.
+                            maxLength: 63
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            type: string
+                            x-kubernetes-validations:
+                            - message: '"all" is reserved for listeners without sites: choose another name'
+                              rule: self != 'all'
+                        required:
+                        - backends
+                        - name
+                        type: object
+                      maxItems: 8
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - name
+                      x-kubernetes-list-type: map
+                    slowStart:
+                      anyOf:
+                      - enum:
+                        - 1500ms, 5s, 1h30m...
+                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      description: Time over which a new or recovered backend ramps up from 10% to its full share of new connections.
+                      maxLength: 32
+                      nullable: true
+                      type: string
+                    timeouts:
+                      description: Connection timeouts.
+                      properties:
+                        connect:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for connecting to a backend, including TLS. Default: 5s.'
+                          maxLength: 32
+                          type: string
+                        idle:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Closes a connection with no traffic in either direction for this long. Default: 1h.'
+                          maxLength: 32
+                          type: string
+                        user:
+                          anyOf:
+                          - enum:
+                            - 1500ms, 5s, 1h30m...
+                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long because the peer is dead or not reading.
+                          maxLength: 32
+                          nullable: true
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: connect and user must be longer than zero
+                        rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'') && (!has(self.user) || self.user.matches(''[1-9]''))'
+                    tls:
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            clientCa:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              clientCa:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Terminates client TLS.
+                      nullable: true
+                      properties:
+                        certificateSecret:
+                          description: Secret of type `kubernetes.io/tls`, such as one from cert-manager.
+                          nullable: true
+                          properties:
+                            name:
+                              description: Name of the Secret.
+                              maxLength: 253
+                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              type: string
+                          required:
+                          - name
+                          type: object
+                        clientCa:
+                          description: Requests client certificates (mutual TLS).
+                          nullable: true
+                          properties:
+                            mode:
+                              description: 'Required rejects clients without a certificate; Optional accepts them. Default: Required.'
+                              enum:
+                              - Required
+                              - Optional
+                              type: string
+                            secret:
+                              description: Secret with the CA certificates used to verify clients.
+                              properties:
+                                key:
+                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
+                                  maxLength: 253
+                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  type: string
+                                name:
+                                  description: Name of the Secret.
+                                  maxLength: 253
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                          required:
+                          - secret
+                          type: object
+                        identity:
+                          description: Uses the sidecar's operator-issued identity as the certificate.
+                          nullable: true
+                          properties:
+                            accounts:
+                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.'
+                              items:
+                                anyOf:
+                                - enum:
+                                  - NAMESPACE/ACCOUNT
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                maxLength: 317
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              type: array
+                          required:
+                          - accounts
+                          type: object
+                        minVersion:
+                          description: Minimum TLS version. Defaults to `TLSv1.2`.
+                          enum:
+                          - TLSv1.2
+                          - TLSv1.3
+                          type: string
+                        plainText:
+                          description: How to handle clients that do not request TLS. Defaults to `Refuse`.
+                          enum:
+                          - Refuse
+                          - Allow
+                          type: string
+                        selfSigned:
+                          description: Uses a self-signed certificate that each sidecar generates at startup.
+                          nullable: true
+                          properties:
+                            hosts:
+                              description: Host names and IP addresses to include in the certificate.
+                              items:
+                                maxLength: 253
+                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                type: string
+                              maxItems: 16
+                              minItems: 1
+                              type: array
+                          required:
+                          - hosts
+                          type: object
+                        startTls:
+                          description: Lets clients negotiate TLS within their protocol.
+                          enum:
+                          - Postgres
+                          - null
+                          nullable: true
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: exactly one of certificateSecret, selfSigned and identity is required
+                        rule: '[has(self.certificateSecret), has(self.selfSigned), has(self.identity)].exists_one(set, set)'
+                      - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
+                        rule: '!has(self.identity) || !has(self.clientCa)'
+                    trafficDistribution:
+                      description: 'Whether to prefer backends in the pod''s zone. Default: Auto.'
+                      enum:
+                      - Auto
+                      - PreferSameZone
+                      - None
+                      type: string
+                  required:
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: port is required, unless address is a Unix socket, which has none
+                    rule: 'has(self.service) || has(self.port) != (has(self.address) ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
+                  - message: 'address cannot be set with service or hostnames, because it is assigned per pod: remove address'
+                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address) ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                  - message: 'a listener with service uses that Service''s names and port: remove hostnames and port'
+                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                  - message: 'plainText needs startTls: set it too, or remove plainText'
+                    rule: '!has(self.tls) || !has(self.tls.plainText) || self.tls.plainText == ''Refuse'' || has(self.tls.startTls)'
+                  - message: 'rebalance cannot be used with balance: SourceHash, which pins each client to a backend'
+                    rule: '!has(self.rebalance) || (has(self.balance) ? self.balance : ''LeastConnections'') != ''SourceHash'''
+                  - message: 'a server name must not be in two routes: keep it in one of them'
+                    rule: '!has(self.routes) || self.routes.all(r, r.serverNames.all(n, self.routes.exists_one(q, n in q.serverNames)))'
+                  - message: 'health.udp is only for udp listeners: use http, postgres, mysql or redis, or a connect check'
+                    rule: '!(has(self.health) && has(self.health.udp))'
+                  - message: 'backends cannot be used with sites: move the backends into a site'
+                    rule: '!has(self.sites) || !(!has(self.backends) || has(self.backends)) || size((has(self.backends) ? self.backends : [])) == 0'
+                  - message: sites, backends or routes are required
+                    rule: 'has(self.routes) || has(self.sites) || has(self.service) || has(self.hostnames) || size((has(self.backends) ? self.backends : [])) > 0'
+                  - message: backendTls.identity.accounts is required for backends given by addresses or dns
+                    rule: '!has(self.backendTls) || !has(self.backendTls.identity) || has(self.backendTls.identity.accounts) || (has(self.sites) ? self.sites.all(s, s.backends.all(b, has(b.service))) : (has(self.backends) ? self.backends : []).all(b, has(b.service)))'
+                  - message: 'routes cannot be used with tls, backendTls, protocol or rebalance: remove these, or routes'
+                    rule: '!has(self.routes) || !(has(self.tls) || has(self.backendTls) || has(self.protocol) || has(self.rebalance))'
+                maxItems: 16
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+                x-kubernetes-validations:
+                - message: 'two listeners must not have the same address and port: change one of them'
+                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b, !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port) ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address) ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address) ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address) ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address : ''127.0.0.1''))))'
+                - message: 'two listeners must not capture the same name and port: remove one of them'
+                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service) && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b, has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+              udp:
+                description: UDP listeners that the sidecar opens for the application. Each client's datagrams are proxied to one backend.
+                items:
+                  properties:
+                    accessLog:
+                      description: Logs one line to standard output when a session ends.
+                      nullable: true
+                      properties:
+                        errorsOnly:
+                          description: Logs only connections and sessions that ended abnormally.
+                          type: boolean
+                        format:
+                          description: 'Log format. Default: Json.'
+                          enum:
+                          - Json
+                          - Text
+                          type: string
+                        sampleOneIn:
+                          description: 'Logs one in this many connections or sessions, chosen at random. Default: 1.'
+                          maximum: 1000000.0
+                          minimum: 1.0
+                          type: integer
+                      type: object
+                    address:
+                      anyOf:
+                      - enum:
+                        - an IP address without a port, such as 0.0.0.0
+                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
+                      description: 'IP address to listen on. Default: 127.0.0.1.'
+                      maxLength: 15
+                      type: string
+                    backends:
+                      description: Backend sources, balanced as one set. Defaults to the captured Service or host.
+                      items:
+                        properties:
+                          addresses:
+                            description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
+                            items:
+                              maxLength: 80
+                              not:
+                                not:
+                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                              type: string
+                              x-kubernetes-validations:
+                              - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
+                                rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                              - message: IPv4 octets must be 0 to 255
+                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                              - message: a port must be a number from 1 to 65535
+                                rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                              - message: 'an address must not have more than one range: list several addresses instead'
+                                rule: '!self.matches(''\\{.*\\{'')'
+                              - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
+                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                              - message: must be a valid IPv6 address, as in [fd00::1]:9000
+                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                            maxItems: 16
+                            minItems: 1
+                            nullable: true
+                            type: array
+                          dns:
+                            description: The addresses of a DNS name, re-resolved when its TTL expires.
+                            nullable: true
+                            properties:
+                              groupBy:
+                                description: How addresses are grouped into backends. Defaults to `Address`.
+                                enum:
+                                - Address
+                                - ReverseName
+                                type: string
+                              host:
+                                anyOf:
+                                - enum:
+                                  - a host name alone
+                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
+                                maxLength: 253
+                                type: string
+                              port:
+                                description: Port to use with each address.
+                                maximum: 65535.0
+                                minimum: 1.0
+                                type: integer
+                              record:
+                                description: Record type. Defaults to `Addresses`.
+                                enum:
+                                - Addresses
+                                - Srv
+                                type: string
+                              refresh:
+                                anyOf:
+                                - enum:
+                                  - 1500ms, 5s, 1h30m...
+                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
+                                maxLength: 32
+                                nullable: true
+                                type: string
+                            required:
+                            - host
+                            type: object
+                            x-kubernetes-validations:
+                            - message: 'port is required for address records, and must be left out with record: Srv'
+                              rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                          service:
+                            description: The endpoints of a Kubernetes Service.
+                            nullable: true
+                            properties:
+                              name:
+                                anyOf:
+                                - enum:
+                                  - NAME alone, with the namespace in its own field
+                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without its namespace or domain.
+                                maxLength: 63
+                                type: string
+                              namespace:
+                                description: Namespace of the Service. Defaults to the policy's namespace.
+                                maxLength: 63
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                type: string
+                              port:
+                                anyOf:
+                                - {}
+                                - {}
+                                description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
+                                maxLength: 63
+                                maximum: 65535.0
+                                minimum: 1.0
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                x-kubernetes-int-or-string: true
+                            required:
+                            - name
+                            - namespace
+                            type: object
+                          weight:
+                            description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
+                            maximum: 1000.0
+                            minimum: 0.0
+                            type: integer
+                        type: object
+                        x-kubernetes-validations:
+                        - message: exactly one of service, addresses and dns is required
+                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                      maxItems: 16
+                      minItems: 1
+                      type: array
+                    balance:
+                      description: 'Load balancing algorithm for client sessions. Default: LeastConnections.'
+                      enum:
+                      - LeastConnections
+                      - TwoChoices
+                      - RoundRobin
+                      - Random
+                      - SourceHash
+                      type: string
+                    health:
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            tls:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              tls:
+                                not: {}
+                      description: 'Active health checks for each backend: a datagram, or a TCP or HTTP check on `port`.'
+                      nullable: true
+                      properties:
+                        enabled:
+                          description: 'Enables active health checks. Default: true.'
+                          type: boolean
+                        healthyThreshold:
+                          description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
+                          maximum: 100.0
+                          minimum: 1.0
+                          type: integer
+                        http:
+                          description: Sends an HTTP GET, often to another port. See the policy reference.
                           nullable: true
                           properties:
                             expectedStatuses:
@@ -4987,13 +6824,16 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default: 5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
+                          description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
                         mysql:
+                          description: Logs in to a MySQL or MariaDB server. See the policy reference.
                           nullable: true
                           properties:
                             user:
@@ -5002,13 +6842,16 @@ spec:
                               type: string
                           type: object
                         panic:
+                          description: 'Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. Default: true.'
                           type: boolean
                         port:
+                          description: Port to send checks to. Defaults to the backend's port.
                           maximum: 65535.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         postgres:
+                          description: Checks that a PostgreSQL server accepts sessions, and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             database:
@@ -5043,6 +6886,7 @@ spec:
                               type: string
                           type: object
                         redis:
+                          description: Checks that a Redis server responds, and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             passwordSecret:
@@ -5080,9 +6924,11 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
+                          description: TLS settings for the check, overriding backendTls. See the policy reference.
                           nullable: true
                           properties:
                             caSecret:
@@ -5151,24 +6997,29 @@ spec:
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                             rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                         udp:
+                          description: Sends a datagram and waits for a reply.
                           nullable: true
                           properties:
                             expect:
+                              description: Expected reply prefix, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
+                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
+                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
+                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -5180,6 +7031,7 @@ spec:
                           - message: 'expect and expectHex cannot both be set: remove one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark a backend down. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -5211,257 +7063,23 @@ spec:
                         rule: '!(''localhost'' in self)'
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
-                    keepAlive:
-                      description: 'TCP keepalive: detects dead peers on idle connections. See the policy reference.'
-                      properties:
-                        after:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        interval:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        probes:
-                          maximum: 100.0
-                          minimum: 1.0
-                          type: integer
-                      type: object
-                      x-kubernetes-validations:
-                      - message: after and interval must be longer than zero
-                        rule: '(has(self.after) ? self.after : ''30s'').matches(''[1-9]'') && (has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')'
+                    maxSessions:
+                      description: 'Maximum concurrent sessions. Default: 16384.'
+                      maximum: 1048576.0
+                      minimum: 1.0
+                      type: integer
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
-                    onBackendDown:
-                      description: 'How to handle open connections to a backend that is marked down. Default: Keep.'
-                      enum:
-                      - Keep
-                      - Close
-                      type: string
-                    outlierDetection:
-                      description: Passive health checks. Fields as in spec.http.outlierDetection.
-                      properties:
-                        baseEjectionTime:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        consecutiveErrors:
-                          maximum: 1000.0
-                          minimum: 0.0
-                          type: integer
-                        maxEjectedPercent:
-                          maximum: 100.0
-                          minimum: 0.0
-                          type: integer
-                        maxEjectionTime:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                      type: object
-                      x-kubernetes-validations:
-                      - message: baseEjectionTime must be longer than zero and at most maxEjectionTime
-                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime) ? self.maxEjectionTime : ''5m''))'
                     port:
                       description: Port to listen on.
                       maximum: 65535.0
                       minimum: 1.0
-                      nullable: true
                       type: integer
-                      x-kubernetes-validations:
-                      - message: 'port must not be 15470, where the sidecar serves /live, /ready and /metrics: choose another'
-                        rule: self != 15470
-                    protocol:
-                      description: Application protocol to inspect.
-                      enum:
-                      - Postgres
-                      - null
-                      nullable: true
-                      type: string
-                    proxyProtocol:
-                      description: PROXY protocol settings. See the policy reference.
-                      properties:
-                        accept:
-                          type: boolean
-                        send:
-                          enum:
-                          - V1
-                          - V2
-                          - null
-                          nullable: true
-                          type: string
-                      type: object
-                    rebalance:
-                      description: When a backend joins or recovers, closes excess connections to other backends, longest idle first, so that clients reconnect. See the policy reference.
-                      nullable: true
-                      properties:
-                        connectionsPerSecond:
-                          maximum: 1000.0
-                          minimum: 1.0
-                          type: integer
-                        quiet:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                      type: object
-                      x-kubernetes-validations:
-                      - message: quiet must be longer than zero
-                        rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
-                    routes:
-                      description: Routes connections by TLS server name (SNI), without terminating TLS. See the policy reference.
-                      items:
-                        properties:
-                          backends:
-                            items:
-                              properties:
-                                addresses:
-                                  items:
-                                    maxLength: 80
-                                    not:
-                                      not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
-                                    type: string
-                                    x-kubernetes-validations:
-                                    - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
-                                    - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
-                                    - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
-                                    - message: 'an address must not have more than one range: list several addresses instead'
-                                      rule: '!self.matches(''\\{.*\\{'')'
-                                    - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
-                                    - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
-                                  maxItems: 16
-                                  minItems: 1
-                                  nullable: true
-                                  type: array
-                                dns:
-                                  nullable: true
-                                  properties:
-                                    groupBy:
-                                      enum:
-                                      - Address
-                                      - ReverseName
-                                      type: string
-                                    host:
-                                      anyOf:
-                                      - enum:
-                                        - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                      maxLength: 253
-                                      type: string
-                                    port:
-                                      maximum: 65535.0
-                                      minimum: 1.0
-                                      type: integer
-                                    record:
-                                      enum:
-                                      - Addresses
-                                      - Srv
-                                      type: string
-                                    refresh:
-                                      anyOf:
-                                      - enum:
-                                        - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                      maxLength: 32
-                                      nullable: true
-                                      type: string
-                                  required:
-                                  - host
-                                  type: object
-                                  x-kubernetes-validations:
-                                  - message: 'port is required for address records, and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
-                                service:
-                                  nullable: true
-                                  properties:
-                                    name:
-                                      anyOf:
-                                      - enum:
-                                        - NAME alone, with the namespace in its own field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      maxLength: 63
-                                      type: string
-                                    namespace:
-                                      maxLength: 63
-                                      nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      type: string
-                                    port:
-                                      anyOf:
-                                      - {}
-                                      - {}
-                                      maxLength: 63
-                                      maximum: 65535.0
-                                      minimum: 1.0
-                                      nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      x-kubernetes-int-or-string: true
-                                  required:
-                                  - name
-                                  - namespace
-                                  type: object
-                                weight:
-                                  maximum: 1000.0
-                                  minimum: 0.0
-                                  type: integer
-                              type: object
-                              x-kubernetes-validations:
-                              - message: exactly one of service, addresses and dns is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
-                            maxItems: 4
-                            minItems: 1
-                            type: array
-                          name:
-                            maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                            type: string
-                            x-kubernetes-validations:
-                            - message: '"all" is reserved for connections without a route: choose another name'
-                              rule: self != 'all'
-                          serverNames:
-                            items:
-                              maxLength: 253
-                              pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
-                              type: string
-                            maxItems: 16
-                            minItems: 1
-                            type: array
-                            x-kubernetes-list-type: set
-                        required:
-                        - backends
-                        - name
-                        - serverNames
-                        type: object
-                      maxItems: 16
-                      minItems: 1
-                      type: array
-                      x-kubernetes-list-map-keys:
-                      - name
-                      x-kubernetes-list-type: map
                     service:
-                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change. Fields as in spec.http.service.'
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -5469,9 +7087,11 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5480,6 +7100,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535.0
                           minimum: 1.0
@@ -5490,6 +7111,17 @@ spec:
                       - name
                       - namespace
                       type: object
+                    sessionTimeout:
+                      anyOf:
+                      - enum:
+                        - 1500ms, 5s, 1h30m...
+                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      description: 'Idle timeout of a session, which pins a client''s datagrams to one backend. Default: 1m.'
+                      maxLength: 32
+                      type: string
+                      x-kubernetes-validations:
+                      - message: sessionTimeout must be longer than zero
+                        rule: self.matches('[1-9]')
                     sites:
                       description: Sites in failover order, instead of `backends`. See the policy reference.
                       items:
@@ -5616,805 +7248,8 @@ spec:
                       x-kubernetes-list-map-keys:
                       - name
                       x-kubernetes-list-type: map
-                    slowStart:
-                      anyOf:
-                      - enum:
-                        - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                      description: Time over which a new or recovered backend ramps up from 10% to its full share of new connections.
-                      maxLength: 32
-                      nullable: true
-                      type: string
-                    timeouts:
-                      description: Connection timeouts. See the policy reference.
-                      properties:
-                        connect:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        idle:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        user:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          nullable: true
-                          type: string
-                      type: object
-                      x-kubernetes-validations:
-                      - message: connect and user must be longer than zero
-                        rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'') && (!has(self.user) || self.user.matches(''[1-9]''))'
-                    tls:
-                      allOf:
-                      - anyOf:
-                        - properties:
-                            clientCa:
-                              enum:
-                              - 'any but empty: set or remove this key'
-                        - not:
-                            properties:
-                              clientCa:
-                                not: {}
-                      - anyOf:
-                        - properties:
-                            identity:
-                              enum:
-                              - 'any but empty: set or remove this key'
-                        - not:
-                            properties:
-                              identity:
-                                not: {}
-                      description: Terminates client TLS.
-                      nullable: true
-                      properties:
-                        certificateSecret:
-                          description: Secret of type `kubernetes.io/tls`, such as one from cert-manager.
-                          nullable: true
-                          properties:
-                            name:
-                              maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                              type: string
-                          required:
-                          - name
-                          type: object
-                        clientCa:
-                          description: Requests client certificates (mutual TLS). Fields as in spec.http.tls.clientCa.
-                          nullable: true
-                          properties:
-                            mode:
-                              enum:
-                              - Required
-                              - Optional
-                              type: string
-                            secret:
-                              properties:
-                                key:
-                                  maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
-                                  type: string
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                          required:
-                          - secret
-                          type: object
-                        identity:
-                          description: Uses the sidecar's operator-issued identity as the certificate. Fields as in spec.http.tls.identity.
-                          nullable: true
-                          properties:
-                            accounts:
-                              items:
-                                anyOf:
-                                - enum:
-                                  - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
-                                maxLength: 317
-                                type: string
-                              maxItems: 64
-                              minItems: 1
-                              type: array
-                          required:
-                          - accounts
-                          type: object
-                        minVersion:
-                          description: Minimum TLS version. Defaults to `TLSv1.2`.
-                          enum:
-                          - TLSv1.2
-                          - TLSv1.3
-                          type: string
-                        plainText:
-                          description: How to handle clients that do not request TLS. Defaults to `Refuse`.
-                          enum:
-                          - Refuse
-                          - Allow
-                          type: string
-                        selfSigned:
-                          description: Uses a self-signed certificate that each sidecar generates at startup. Fields as in spec.http.tls.selfSigned.
-                          nullable: true
-                          properties:
-                            hosts:
-                              items:
-                                maxLength: 253
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                type: string
-                              maxItems: 16
-                              minItems: 1
-                              type: array
-                          required:
-                          - hosts
-                          type: object
-                        startTls:
-                          description: Lets clients negotiate TLS within their protocol.
-                          enum:
-                          - Postgres
-                          - null
-                          nullable: true
-                          type: string
-                      type: object
-                      x-kubernetes-validations:
-                      - message: exactly one of certificateSecret, selfSigned and identity is required
-                        rule: '[has(self.certificateSecret), has(self.selfSigned), has(self.identity)].exists_one(set, set)'
-                      - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
-                        rule: '!has(self.identity) || !has(self.clientCa)'
                     trafficDistribution:
                       description: 'Whether to prefer backends in the pod''s zone. Default: Auto.'
-                      enum:
-                      - Auto
-                      - PreferSameZone
-                      - None
-                      type: string
-                  required:
-                  - name
-                  type: object
-                  x-kubernetes-validations:
-                  - message: port is required, unless address is a Unix socket, which has none
-                    rule: 'has(self.service) || has(self.port) != (has(self.address) ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
-                  - message: 'address cannot be set with service or hostnames, because it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address) ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
-                  - message: 'a listener with service uses that Service''s names and port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
-                  - message: 'plainText needs startTls: set it too, or remove plainText'
-                    rule: '!has(self.tls) || !has(self.tls.plainText) || self.tls.plainText == ''Refuse'' || has(self.tls.startTls)'
-                  - message: 'rebalance cannot be used with balance: SourceHash, which pins each client to a backend'
-                    rule: '!has(self.rebalance) || (has(self.balance) ? self.balance : ''LeastConnections'') != ''SourceHash'''
-                  - message: 'a server name must not be in two routes: keep it in one of them'
-                    rule: '!has(self.routes) || self.routes.all(r, r.serverNames.all(n, self.routes.exists_one(q, n in q.serverNames)))'
-                  - message: 'health.udp is only for udp listeners: use http, postgres, mysql or redis, or a connect check'
-                    rule: '!(has(self.health) && has(self.health.udp))'
-                  - message: 'backends cannot be used with sites: move the backends into a site'
-                    rule: '!has(self.sites) || !(!has(self.backends) || has(self.backends)) || size((has(self.backends) ? self.backends : [])) == 0'
-                  - message: sites, backends or routes are required
-                    rule: 'has(self.routes) || has(self.sites) || has(self.service) || has(self.hostnames) || size((has(self.backends) ? self.backends : [])) > 0'
-                  - message: backendTls.identity.accounts is required for backends given by addresses or dns
-                    rule: '!has(self.backendTls) || !has(self.backendTls.identity) || has(self.backendTls.identity.accounts) || (has(self.sites) ? self.sites.all(s, s.backends.all(b, has(b.service))) : (has(self.backends) ? self.backends : []).all(b, has(b.service)))'
-                  - message: 'routes cannot be used with tls, backendTls, protocol or rebalance: remove these, or routes'
-                    rule: '!has(self.routes) || !(has(self.tls) || has(self.backendTls) || has(self.protocol) || has(self.rebalance))'
-                maxItems: 16
-                type: array
-                x-kubernetes-list-map-keys:
-                - name
-                x-kubernetes-list-type: map
-                x-kubernetes-validations:
-                - message: 'two listeners must not have the same address and port: change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b, !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port) ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address) ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address) ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address) ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address : ''127.0.0.1''))))'
-                - message: 'two listeners must not capture the same name and port: remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service) && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b, has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
-              udp:
-                description: UDP listeners that the sidecar opens for the application. Each client's datagrams are proxied to one backend. See the policy reference.
-                items:
-                  properties:
-                    accessLog:
-                      nullable: true
-                      properties:
-                        errorsOnly:
-                          type: boolean
-                        format:
-                          enum:
-                          - Json
-                          - Text
-                          type: string
-                        sampleOneIn:
-                          maximum: 1000000.0
-                          minimum: 1.0
-                          type: integer
-                      type: object
-                    address:
-                      anyOf:
-                      - enum:
-                        - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
-                      maxLength: 15
-                      type: string
-                    backends:
-                      items:
-                        properties:
-                          addresses:
-                            items:
-                              maxLength: 80
-                              not:
-                                not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
-                              type: string
-                              x-kubernetes-validations:
-                              - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
-                                rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
-                              - message: IPv4 octets must be 0 to 255
-                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
-                              - message: a port must be a number from 1 to 65535
-                                rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
-                              - message: 'an address must not have more than one range: list several addresses instead'
-                                rule: '!self.matches(''\\{.*\\{'')'
-                              - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
-                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
-                              - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
-                            maxItems: 16
-                            minItems: 1
-                            nullable: true
-                            type: array
-                          dns:
-                            nullable: true
-                            properties:
-                              groupBy:
-                                enum:
-                                - Address
-                                - ReverseName
-                                type: string
-                              host:
-                                anyOf:
-                                - enum:
-                                  - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                maxLength: 253
-                                type: string
-                              port:
-                                maximum: 65535.0
-                                minimum: 1.0
-                                type: integer
-                              record:
-                                enum:
-                                - Addresses
-                                - Srv
-                                type: string
-                              refresh:
-                                anyOf:
-                                - enum:
-                                  - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                maxLength: 32
-                                nullable: true
-                                type: string
-                            required:
-                            - host
-                            type: object
-                            x-kubernetes-validations:
-                            - message: 'port is required for address records, and must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record == 'Srv')
-                          service:
-                            nullable: true
-                            properties:
-                              name:
-                                anyOf:
-                                - enum:
-                                  - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                maxLength: 63
-                                type: string
-                              namespace:
-                                maxLength: 63
-                                nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                type: string
-                              port:
-                                anyOf:
-                                - {}
-                                - {}
-                                maxLength: 63
-                                maximum: 65535.0
-                                minimum: 1.0
-                                nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                x-kubernetes-int-or-string: true
-                            required:
-                            - name
-                            - namespace
-                            type: object
-                          weight:
-                            maximum: 1000.0
-                            minimum: 0.0
-                            type: integer
-                        type: object
-                        x-kubernetes-validations:
-                        - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
-                      maxItems: 16
-                      minItems: 1
-                      type: array
-                    balance:
-                      enum:
-                      - LeastConnections
-                      - TwoChoices
-                      - RoundRobin
-                      - Random
-                      - SourceHash
-                      type: string
-                    health:
-                      allOf:
-                      - anyOf:
-                        - properties:
-                            tls:
-                              enum:
-                              - 'any but empty: set or remove this key'
-                        - not:
-                            properties:
-                              tls:
-                                not: {}
-                      nullable: true
-                      properties:
-                        enabled:
-                          type: boolean
-                        healthyThreshold:
-                          maximum: 100.0
-                          minimum: 1.0
-                          type: integer
-                        http:
-                          nullable: true
-                          properties:
-                            expectedStatuses:
-                              items:
-                                anyOf:
-                                - enum:
-                                  - 404, 200-299...
-                                - multipleOf: 1
-                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
-                                maxLength: 7
-                                maximum: 599.0
-                                minimum: 100.0
-                                x-kubernetes-int-or-string: true
-                              maxItems: 16
-                              minItems: 1
-                              type: array
-                              x-kubernetes-validations:
-                              - message: a range must be ascending, with the smaller code first, as in 200-299
-                                rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
-                            host:
-                              anyOf:
-                              - enum:
-                                - HOST or HOST:PORT
-                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
-                              maxLength: 259
-                              nullable: true
-                              type: string
-                            path:
-                              anyOf:
-                              - enum:
-                                - a path that starts with /
-                              - pattern: ^/[!-~]*$
-                              maxLength: 1024
-                              type: string
-                          required:
-                          - path
-                          type: object
-                        interval:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        jitterPercent:
-                          maximum: 100.0
-                          minimum: 0.0
-                          type: integer
-                        mysql:
-                          nullable: true
-                          properties:
-                            user:
-                              maxLength: 32
-                              pattern: ^[^\x00-\x1F\x7F]+$
-                              type: string
-                          type: object
-                        panic:
-                          type: boolean
-                        port:
-                          maximum: 65535.0
-                          minimum: 1.0
-                          nullable: true
-                          type: integer
-                        postgres:
-                          nullable: true
-                          properties:
-                            database:
-                              maxLength: 128
-                              nullable: true
-                              pattern: ^[^\x00-\x1F\x7F]+$
-                              type: string
-                            passwordSecret:
-                              nullable: true
-                              properties:
-                                key:
-                                  maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
-                                  type: string
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                            role:
-                              enum:
-                              - Primary
-                              - Replica
-                              - null
-                              nullable: true
-                              type: string
-                            user:
-                              maxLength: 128
-                              pattern: ^[^\x00-\x1F\x7F]+$
-                              type: string
-                          type: object
-                        redis:
-                          nullable: true
-                          properties:
-                            passwordSecret:
-                              nullable: true
-                              properties:
-                                key:
-                                  maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
-                                  type: string
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                            role:
-                              enum:
-                              - Master
-                              - Replica
-                              - null
-                              nullable: true
-                              type: string
-                            user:
-                              maxLength: 128
-                              nullable: true
-                              pattern: ^[^\x00-\x1F\x7F]+$
-                              type: string
-                          type: object
-                          x-kubernetes-validations:
-                          - message: user needs passwordSecret
-                            rule: '!has(self.user) || has(self.passwordSecret)'
-                        timeout:
-                          anyOf:
-                          - enum:
-                            - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                          maxLength: 32
-                          type: string
-                        tls:
-                          nullable: true
-                          properties:
-                            caSecret:
-                              nullable: true
-                              properties:
-                                key:
-                                  maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
-                                  type: string
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                            clientCertificateSecret:
-                              nullable: true
-                              properties:
-                                name:
-                                  maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
-                                  type: string
-                              required:
-                              - name
-                              type: object
-                            identity:
-                              nullable: true
-                              properties:
-                                accounts:
-                                  items:
-                                    anyOf:
-                                    - enum:
-                                      - NAMESPACE/ACCOUNT
-                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
-                                    maxLength: 317
-                                    type: string
-                                  maxItems: 64
-                                  minItems: 1
-                                  nullable: true
-                                  type: array
-                              type: object
-                            insecureSkipVerify:
-                              type: boolean
-                            maxVersion:
-                              enum:
-                              - TLSv1.2
-                              - TLSv1.3
-                              type: string
-                            minVersion:
-                              enum:
-                              - TLSv1.2
-                              - TLSv1.3
-                              type: string
-                            serverName:
-                              maxLength: 253
-                              nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                              type: string
-                          type: object
-                          x-kubernetes-validations:
-                          - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
-                          - message: minVersion must not be newer than maxVersion
-                            rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
-                          - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                            rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
-                        udp:
-                          nullable: true
-                          properties:
-                            expect:
-                              maxLength: 1024
-                              minLength: 1
-                              nullable: true
-                              type: string
-                            expectHex:
-                              maxLength: 2048
-                              nullable: true
-                              pattern: ^([0-9A-Fa-f]{2})+$
-                              type: string
-                            send:
-                              maxLength: 1024
-                              minLength: 1
-                              nullable: true
-                              type: string
-                            sendHex:
-                              maxLength: 2048
-                              nullable: true
-                              pattern: ^([0-9A-Fa-f]{2})+$
-                              type: string
-                          type: object
-                          x-kubernetes-validations:
-                          - message: exactly one of send and sendHex is required
-                            rule: has(self.send) != has(self.sendHex)
-                          - message: 'expect and expectHex cannot both be set: remove one of them'
-                            rule: '!has(self.expect) || !has(self.expectHex)'
-                        unhealthyThreshold:
-                          maximum: 100.0
-                          minimum: 1.0
-                          type: integer
-                      type: object
-                      x-kubernetes-validations:
-                      - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'') && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
-                      - message: 'only one of http, postgres, mysql, redis and udp is allowed: remove the others'
-                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1 : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1 : 0) + (has(self.udp) ? 1 : 0) <= 1'
-                      - message: 'a udp check cannot use TLS: remove tls, or use an http check'
-                        rule: '!has(self.tls) || !has(self.udp)'
-                      - message: 'checks take their identity from backendTls: remove tls.identity'
-                        rule: '!has(self.tls) || !has(self.tls.identity)'
-                    hostnames:
-                      items:
-                        anyOf:
-                        - enum:
-                          - a lowercase host name without a port or wildcard
-                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*$
-                        maxLength: 253
-                        type: string
-                      maxItems: 1
-                      minItems: 1
-                      type: array
-                      x-kubernetes-list-type: set
-                      x-kubernetes-validations:
-                      - message: 'localhost is the pod itself and cannot be captured: use another name'
-                        rule: '!(''localhost'' in self)'
-                      - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
-                    maxSessions:
-                      maximum: 1048576.0
-                      minimum: 1.0
-                      type: integer
-                    name:
-                      maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                      type: string
-                    port:
-                      maximum: 65535.0
-                      minimum: 1.0
-                      type: integer
-                    service:
-                      nullable: true
-                      properties:
-                        name:
-                          anyOf:
-                          - enum:
-                            - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                          maxLength: 63
-                          type: string
-                        namespace:
-                          maxLength: 63
-                          nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                          type: string
-                        port:
-                          anyOf:
-                          - {}
-                          - {}
-                          maxLength: 63
-                          maximum: 65535.0
-                          minimum: 1.0
-                          nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                          x-kubernetes-int-or-string: true
-                      required:
-                      - name
-                      - namespace
-                      type: object
-                    sessionTimeout:
-                      anyOf:
-                      - enum:
-                        - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                      maxLength: 32
-                      type: string
-                      x-kubernetes-validations:
-                      - message: sessionTimeout must be longer than zero
-                        rule: self.matches('[1-9]')
-                    sites:
-                      items:
-                        properties:
-                          backends:
-                            items:
-                              properties:
-                                addresses:
-                                  items:
-                                    maxLength: 80
-                                    not:
-                                      not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
-                                    type: string
-                                    x-kubernetes-validations:
-                                    - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
-                                    - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
-                                    - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
-                                    - message: 'an address must not have more than one range: list several addresses instead'
-                                      rule: '!self.matches(''\\{.*\\{'')'
-                                    - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
-                                    - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
-                                  maxItems: 16
-                                  minItems: 1
-                                  nullable: true
-                                  type: array
-                                dns:
-                                  nullable: true
-                                  properties:
-                                    groupBy:
-                                      enum:
-                                      - Address
-                                      - ReverseName
-                                      type: string
-                                    host:
-                                      anyOf:
-                                      - enum:
-                                        - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                      maxLength: 253
-                                      type: string
-                                    port:
-                                      maximum: 65535.0
-                                      minimum: 1.0
-                                      type: integer
-                                    record:
-                                      enum:
-                                      - Addresses
-                                      - Srv
-                                      type: string
-                                    refresh:
-                                      anyOf:
-                                      - enum:
-                                        - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                      maxLength: 32
-                                      nullable: true
-                                      type: string
-                                  required:
-                                  - host
-                                  type: object
-                                  x-kubernetes-validations:
-                                  - message: 'port is required for address records, and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
-                                service:
-                                  nullable: true
-                                  properties:
-                                    name:
-                                      anyOf:
-                                      - enum:
-                                        - NAME alone, with the namespace in its own field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      maxLength: 63
-                                      type: string
-                                    namespace:
-                                      maxLength: 63
-                                      nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      type: string
-                                    port:
-                                      anyOf:
-                                      - {}
-                                      - {}
-                                      maxLength: 63
-                                      maximum: 65535.0
-                                      minimum: 1.0
-                                      nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      x-kubernetes-int-or-string: true
-                                  required:
-                                  - name
-                                  - namespace
-                                  type: object
-                                weight:
-                                  maximum: 1000.0
-                                  minimum: 0.0
-                                  type: integer
-                              type: object
-                              x-kubernetes-validations:
-                              - message: exactly one of service, addresses and dns is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
-                            maxItems: 4
-                            minItems: 1
-                            type: array
-                          name:
-                            maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                            type: string
-                            x-kubernetes-validations:
-                            - message: '"all" is reserved for listeners without sites: choose another name'
-                              rule: self != 'all'
-                        required:
-                        - backends
-                        - name
-                        type: object
-                      maxItems: 8
-                      minItems: 1
-                      type: array
-                      x-kubernetes-list-map-keys:
-                      - name
-                      x-kubernetes-list-type: map
-                    trafficDistribution:
                       enum:
                       - Auto
                       - PreferSameZone
@@ -6482,28 +7317,38 @@ spec:
               rule: '!has(self.mesh) || !has(self.kv) || !(self.kv.port in [15472, 15473])'
             - message: 'mesh needs a native sidecar, which starts before the application: set injection.mode to Auto or Native'
               rule: '!has(self.mesh) || self.injection.mode != ''Container'''
+            - message: s3 adds a listener named s3 on port 15469, so other listeners must not use that name or port
+              rule: '!has(self.s3) || !has(self.http) || self.http.all(l, l.name != ''s3'' && (!has(l.port) || l.port != 15469))'
+            - message: s3.cache.name must equal kv.name and the names of other cache groups, which find their peers under one name
+              rule: '!has(self.s3) || !has(self.s3.cache) || [self.s3.cache].all(c, !has(c.group) || !has(c.name) || (has(self.kv) ? has(self.kv.name) && self.kv.name == c.name : !has(self.http) || self.http.all(b, !has(b.cache) || !has(b.cache.group) || !has(b.cache.name) || b.cache.name == c.name)))'
           status:
             description: The most recently observed status of the policy.
             nullable: true
             properties:
               conditions:
                 default: []
-                description: Accepted, ResolvedRefs, Programmed and Ready are always present. See the policy reference.
+                description: Accepted, ResolvedRefs, Programmed and Ready are always present.
                 items:
                   properties:
                     lastTransitionTime:
+                      description: lastTransitionTime is the last time the condition transitioned from one status to another.
                       format: date-time
                       type: string
                     message:
+                      description: message is a human readable message indicating details about the transition.
                       type: string
                     observedGeneration:
+                      description: observedGeneration represents the .metadata.generation that the condition was set based upon.
                       format: int64
                       type: integer
                     reason:
+                      description: reason contains a programmatic identifier indicating the reason for the condition's last transition.
                       type: string
                     status:
+                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -6528,43 +7373,53 @@ spec:
                   matched: 0
                   missed: 0
                   outdated: 0
-                description: Counts of the pods that this policy applies to. See the policy reference.
+                description: Counts of the pods that this policy applies to.
                 properties:
                   behind:
+                    description: Matched pods whose sidecar container is up to date but is not running the current configuration.
                     minimum: 0.0
                     type: integer
                   current:
                     default: 0
+                    description: Matched pods whose sidecar and configuration are up to date, as far as is known.
                     minimum: 0.0
                     type: integer
                   matched:
                     default: 0
+                    description: Pods that this policy applies to.
                     minimum: 0.0
                     type: integer
                   missed:
                     default: 0
+                    description: Matched pods that have no sidecar, because they were created before opting in or while injection was off.
                     minimum: 0.0
                     type: integer
                   outdated:
                     default: 0
+                    description: Matched pods whose sidecar differs from that of new pods.
                     minimum: 0.0
                     type: integer
                   unknown:
+                    description: Pods whose sidecar is unreachable or has not reported yet.
                     minimum: 0.0
                     type: integer
                 type: object
               replacements:
-                description: Pods that are being replaced or cannot be replaced. See the policy reference.
+                description: Pods that are being replaced or cannot be replaced.
                 items:
                   properties:
                     controller:
+                      description: Reference to the controller, used to read its desired replica count.
                       nullable: true
                       properties:
                         apiVersion:
+                          description: API version of the object.
                           type: string
                         kind:
+                          description: Kind of the object.
                           type: string
                         name:
+                          description: Name of the object.
                           type: string
                       required:
                       - apiVersion
@@ -6572,31 +7427,42 @@ spec:
                       - name
                       type: object
                     different:
+                      description: Number of the owning controller's pods that did not match the policy.
                       minimum: 0.0
                       type: integer
                     generation:
+                      description: Generation of the policy.
                       format: int64
                       type: integer
                     message:
+                      description: The problem and a suggested fix.
                       nullable: true
                       type: string
                     namespace:
+                      description: Namespace of the pod.
                       type: string
                     owner:
+                      description: UID of the controller that replaces the pod.
                       type: string
                     pod:
+                      description: Name of the pod.
                       type: string
                     pods:
+                      description: Number of pods that the owning controller had.
                       minimum: 0.0
                       type: integer
                     revision:
+                      description: Revision of the controller's pod template, if its pods have one.
                       type: string
                     shape:
+                      description: Hash of the sidecar template expected in new pods.
                       type: string
                     since:
+                      description: When this state was entered.
                       format: date-time
                       type: string
                     state:
+                      description: 'Evicting: the pod was evicted, and further evictions wait until its replacement is ready.'
                       enum:
                       - Unchanged
                       - Bare
@@ -6606,6 +7472,7 @@ spec:
                       - Evicting
                       type: string
                     uid:
+                      description: UID of the pod.
                       type: string
                   required:
                   - different
@@ -6626,21 +7493,25 @@ spec:
                 - uid
                 x-kubernetes-list-type: map
               rollout:
-                description: Status of the image rollout, if injection.rollout is set. See the policy reference.
+                description: Status of the image rollout, if injection.rollout is set.
                 nullable: true
                 properties:
                   completedSince:
+                    description: Start time of a canary sidecar whose pod has completed.
                     format: date-time
                     nullable: true
                     type: string
                   failed:
+                    description: The pod whose sidecar failed, and the reason.
                     nullable: true
                     type: string
                   nextImage:
+                    description: Image being rolled out, or whose rollout was halted.
                     nullable: true
                     type: string
                   phase:
                     default: Stable
+                    description: 'Stable: no rollout is in progress.'
                     enum:
                     - Stable
                     - Canary
@@ -6648,11 +7519,13 @@ spec:
                     - Halted
                     type: string
                   since:
+                    description: Start time of a running canary sidecar.
                     format: date-time
                     nullable: true
                     type: string
                   stableImage:
                     default: ''
+                    description: Image for all new pods other than canaries.
                     type: string
                 type: object
             type: object

@@ -92,10 +92,12 @@ spec:
                     properties:
                       key:
                         default: ca.crt
+                        description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                         type: string
                       name:
+                        description: Name of the Secret.
                         maxLength: 253
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
@@ -175,10 +177,12 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: Key that holds the content.
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -219,31 +223,36 @@ spec:
                           pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
                           type: string
                         reload:
-                          description: 'How to notify the application when the file changes: by HTTP request or signal. See the policy reference.'
+                          description: 'How to notify the application when the file changes: by HTTP request or signal.'
                           nullable: true
                           properties:
                             method:
+                              description: 'HTTP method of the request. Default: POST.'
                               enum:
                               - POST
                               - PUT
                               - GET
                               type: string
                             path:
+                              description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               nullable: true
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
+                              description: Port on 127.0.0.1 to send the reload request to.
                               maximum: 65535.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             process:
+                              description: Name of the process to signal, such as `nginx`.
                               maxLength: 255
                               minLength: 1
                               nullable: true
                               type: string
                             signal:
+                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -256,6 +265,7 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Timeout for the request, at least 1s. Defaults to `30s`.
                               maxLength: 32
                               nullable: true
                               type: string
@@ -268,10 +278,12 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: Key that holds the content.
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -280,7 +292,7 @@ spec:
                           - name
                           type: object
                         template:
-                          description: Template that combines values from keys, ConfigMaps and Secrets. See the policy reference.
+                          description: Template that combines values from keys, ConfigMaps and Secrets.
                           nullable: true
                           properties:
                             quietPeriod:
@@ -288,24 +300,30 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Delays an update until no value has changed for this long, so that related changes take effect together.
                               maxLength: 32
                               nullable: true
                               type: string
                             text:
+                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
+                              description: Template variables.
                               items:
                                 properties:
                                   configMap:
+                                    description: Key of a ConfigMap in the policy's namespace.
                                     nullable: true
                                     properties:
                                       key:
+                                        description: Key that holds the content.
                                         maxLength: 253
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
+                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                         type: string
@@ -314,31 +332,38 @@ spec:
                                     - name
                                     type: object
                                   default:
+                                    description: Value to use while the source does not exist.
                                     maxLength: 65536
                                     nullable: true
                                     type: string
                                   key:
+                                    description: Key in the key-value store that holds the value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   name:
+                                    description: Variable name in the template.
                                     maxLength: 63
                                     pattern: ^[A-Za-z_][A-Za-z0-9_]*$
                                     type: string
                                   prefix:
+                                    description: Key prefix in the key-value store.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   secret:
+                                    description: Key of a Secret in the policy's namespace.
                                     nullable: true
                                     properties:
                                       key:
+                                        description: Key that holds the content.
                                         maxLength: 253
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
+                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                         type: string
@@ -531,7 +556,7 @@ spec:
                       nullable: true
                       properties:
                         allow:
-                          description: Authorization rules. Defaults to all authenticated clients. See the policy reference.
+                          description: Authorization rules. Defaults to all authenticated clients.
                           items:
                             allOf:
                             - anyOf:
@@ -554,13 +579,16 @@ spec:
                                       not: {}
                             properties:
                               claims:
+                                description: Claims that must all match.
                                 items:
                                   properties:
                                     claim:
+                                      description: Claim name, such as `groups`.
                                       maxLength: 256
                                       minLength: 1
                                       type: string
                                     values:
+                                      description: The claim must equal one of these values, or be a list that contains one.
                                       items:
                                         maxLength: 512
                                         minLength: 1
@@ -576,6 +604,7 @@ spec:
                                 nullable: true
                                 type: array
                               names:
+                                description: 'Client names to allow: API key or Basic user names, token subjects (`sub`), or certificate common names, DNS names, URIs and email addresses. Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
@@ -591,20 +620,24 @@ spec:
                           nullable: true
                           type: array
                         apiKeys:
-                          description: Authenticates clients by an API key in a header. See the policy reference.
+                          description: Authenticates clients by an API key in a header.
                           nullable: true
                           properties:
                             header:
+                              description: 'Header that carries the API key. Default: X-Api-Key.'
                               maxLength: 128
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             secret:
+                              description: 'Secret with one client per line: a name, a space, and an API key of at least 16 characters.'
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the API keys. Default: keys.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -615,16 +648,19 @@ spec:
                           - secret
                           type: object
                         basic:
-                          description: Authenticates clients by HTTP Basic authentication. See the policy reference.
+                          description: Authenticates clients by HTTP Basic authentication.
                           nullable: true
                           properties:
                             secret:
+                              description: 'Secret in `htpasswd -B` format, with one user per line: a name, a colon, and a bcrypt password hash.'
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the htpasswd data. Default: auth.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -638,10 +674,11 @@ spec:
                           description: 'Authenticates clients by a certificate verified against the listener''s `tls.clientCa`, or by their identity if the listener sets `tls.identity`. Default: false.'
                           type: boolean
                         external:
-                          description: Sends requests that no other method authenticated to an external service. See the policy reference.
+                          description: Sends requests that no other method authenticated to an external service.
                           nullable: true
                           properties:
                             responseHeaders:
+                              description: Response headers to copy from the service to the backend request.
                               items:
                                 maxLength: 128
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -653,19 +690,24 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Timeout for the service''s response, at most 1m. Default: 5s.'
                               maxLength: 32
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -673,9 +715,11 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -683,9 +727,11 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -699,18 +745,22 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -728,6 +778,7 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL of the service.
                               maxLength: 2048
                               type: string
                           required:
@@ -770,14 +821,16 @@ spec:
                               maxItems: 16
                               type: array
                             claimHeaders:
-                              description: Claims to forward to the backend as headers. See the policy reference.
+                              description: Claims to forward to the backend as headers.
                               items:
                                 properties:
                                   claim:
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
+                                    description: Name of the header.
                                     maxLength: 128
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                     type: string
@@ -801,23 +854,27 @@ spec:
                               minLength: 1
                               type: string
                             jwks:
-                              description: The issuer's signing keys. See the policy reference.
+                              description: The issuer's signing keys.
                               properties:
                                 refresh:
                                   anyOf:
                                   - enum:
                                     - 1500ms, 5s, 1h30m...
                                   - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                  description: 'Interval between fetches of `url`, from 10s to 24h. Default: 5m.'
                                   maxLength: 32
                                   type: string
                                 secret:
+                                  description: Secret with the key set.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the JSON key set. Default: jwks.json.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -825,16 +882,20 @@ spec:
                                   - name
                                   type: object
                                 tls:
+                                  description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                                   nullable: true
                                   properties:
                                     caSecret:
+                                      description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
+                                          description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
                                           pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                           type: string
                                         name:
+                                          description: Name of the Secret.
                                           maxLength: 253
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                           type: string
@@ -842,9 +903,11 @@ spec:
                                       - name
                                       type: object
                                     clientCertificateSecret:
+                                      description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                       nullable: true
                                       properties:
                                         name:
+                                          description: Name of the Secret.
                                           maxLength: 253
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                           type: string
@@ -852,9 +915,11 @@ spec:
                                       - name
                                       type: object
                                     identity:
+                                      description: Mutual TLS with operator-issued identities.
                                       nullable: true
                                       properties:
                                         accounts:
+                                          description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                           items:
                                             anyOf:
                                             - enum:
@@ -868,18 +933,22 @@ spec:
                                           type: array
                                       type: object
                                     insecureSkipVerify:
+                                      description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                       type: boolean
                                     maxVersion:
+                                      description: Maximum TLS version. Defaults to `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
+                                      description: Minimum TLS version. Defaults to `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
+                                      description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -897,6 +966,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: URL of the key set.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -926,10 +996,11 @@ spec:
                           - message: leeway must be at most 10m
                             rule: 'duration((has(self.leeway) ? self.leeway : ''30s'')) <= duration(''10m'')'
                         oidc:
-                          description: Authenticates users by OpenID Connect browser login. See the policy reference.
+                          description: Authenticates users by OpenID Connect browser login.
                           nullable: true
                           properties:
                             apiRoutes:
+                              description: Path prefixes, such as `/api`, where even a page navigation gets 401 instead of a login.
                               items:
                                 anyOf:
                                 - enum:
@@ -940,13 +1011,16 @@ spec:
                               maxItems: 32
                               type: array
                             authorizationParameters:
+                              description: Additional parameters of the authorization request, such as `prompt` or `audience`.
                               items:
                                 properties:
                                   name:
+                                    description: Name of the parameter.
                                     maxLength: 64
                                     minLength: 1
                                     type: string
                                   value:
+                                    description: Value of the parameter, without URL encoding.
                                     maxLength: 1024
                                     type: string
                                 required:
@@ -956,9 +1030,11 @@ spec:
                               maxItems: 16
                               type: array
                             bearerTokens:
+                              description: Accepts a JWT in Authorization in place of a session, with the same identity headers and `allow` rules.
                               nullable: true
                               properties:
                                 audiences:
+                                  description: Audiences to accept in the issuer's tokens, in addition to the client ID.
                                   items:
                                     maxLength: 256
                                     minLength: 1
@@ -966,9 +1042,11 @@ spec:
                                   maxItems: 16
                                   type: array
                                 extraIssuers:
+                                  description: Other issuers whose tokens are accepted.
                                   items:
                                     properties:
                                       audience:
+                                        description: Audience that the issuer's tokens must have.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -977,6 +1055,7 @@ spec:
                                         - enum:
                                           - http(s)://HOST[:PORT][/PATH]
                                         - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                        description: Issuer URL.
                                         maxLength: 2048
                                         type: string
                                     required:
@@ -987,13 +1066,16 @@ spec:
                                   type: array
                               type: object
                             claimHeaders:
+                              description: Claims to forward to the backend as headers, in addition to X-Forwarded-User (the `sub` claim), -Email, -Groups and -Preferred-Username.
                               items:
                                 properties:
                                   claim:
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
+                                    description: Name of the header.
                                     maxLength: 128
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                     type: string
@@ -1004,8 +1086,10 @@ spec:
                               maxItems: 16
                               type: array
                             clientSecret:
+                              description: Secret with the keys `client-id`, `client-secret` and `cookie-secret`.
                               properties:
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -1013,22 +1097,26 @@ spec:
                               - name
                               type: object
                             cookieDomain:
+                              description: Domain whose hosts share the session, such as example.com. Defaults to the host where the user logged in.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                               type: string
                             emailClaim:
+                              description: Claim that holds the user's email address. Defaults to `email`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             endpoints:
+                              description: Overrides the discovered endpoints, for an issuer that browsers and pods reach at different addresses.
                               properties:
                                 authorization:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Authorization endpoint, which browsers open to log in.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1037,6 +1125,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Logout endpoint, which browsers open to sign out.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1045,6 +1134,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Key set for verifying tokens, which the sidecar fetches.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1053,6 +1143,7 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
@@ -1061,15 +1152,19 @@ spec:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
                                   - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  description: UserInfo endpoint, which the sidecar calls for claims that the ID token lacks.
                                   maxLength: 2048
                                   nullable: true
                                   type: string
                               type: object
                             forwardAccessToken:
+                              description: Forwards the access token to the backend in X-Forwarded-Access-Token.
                               type: boolean
                             forwardIdToken:
+                              description: Forwards the ID token to the backend as a `Bearer` token in Authorization.
                               type: boolean
                             groupsClaim:
+                              description: Claim that holds the user's groups. Defaults to `groups`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
@@ -1079,15 +1174,18 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: Issuer URL, exactly as the issuer reports it.
                               maxLength: 2048
                               type: string
                             pathPrefix:
+                              description: Path under which the listener serves the login endpoints. Defaults to `/oauth2`.
                               maxLength: 128
                               minLength: 2
                               nullable: true
                               pattern: ^(/[A-Za-z0-9._~-]+)+$
                               type: string
                             redirectHosts:
+                              description: Additional hosts allowed as redirect targets after login or sign-out.
                               items:
                                 maxLength: 253
                                 pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
@@ -1099,6 +1197,7 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
                               maxLength: 2048
                               nullable: true
                               type: string
@@ -1107,10 +1206,12 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: Interval at which the session and its claims are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
                               nullable: true
                               type: string
                             scopes:
+                              description: Scopes to request. Defaults to `[openid, email, profile]`.
                               items:
                                 maxLength: 128
                                 pattern: ^[^\x00-\x1F\x7F]+$
@@ -1122,19 +1223,24 @@ spec:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
                               - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              description: 'Time after which a user must log in again, from 1m to 8760h. Default: 168h.'
                               maxLength: 32
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1142,9 +1248,11 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1152,9 +1260,11 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -1168,18 +1278,22 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -1208,7 +1322,7 @@ spec:
                           - message: sessionLifetime and refresh must be 1m to 8760h
                             rule: 'duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) >= duration(''1m'') && duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) <= duration(''8760h'') && (!has(self.refresh) || (duration(self.refresh) >= duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
                         public:
-                          description: Requests that match any entry skip authentication. See the policy reference.
+                          description: Requests that match any entry skip authentication.
                           items:
                             allOf:
                             - anyOf:
@@ -1231,6 +1345,7 @@ spec:
                                       not: {}
                             properties:
                               method:
+                                description: Method to match, in uppercase. Defaults to any method.
                                 enum:
                                 - GET
                                 - HEAD
@@ -1255,15 +1370,18 @@ spec:
                                       properties:
                                         value:
                                           not: {}
+                                description: Path to match, without the query. Defaults to any path.
                                 nullable: true
                                 properties:
                                   type:
+                                    description: How to compare the path. Defaults to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
+                                    description: Path or regular expression to match. Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
                                     nullable: true
@@ -1335,10 +1453,11 @@ spec:
                             nullable: true
                             type: array
                           dns:
-                            description: The addresses of a DNS name, re-resolved when its TTL expires. See the policy reference.
+                            description: The addresses of a DNS name, re-resolved when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends. Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -1348,13 +1467,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535.0
                                 minimum: 1.0
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -1364,6 +1486,7 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -1374,7 +1497,7 @@ spec:
                             - message: 'port is required for address records, and must be left out with record: Srv'
                               rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service. Fields as in spec.http.service.
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -1382,9 +1505,11 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -1393,6 +1518,7 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                 maxLength: 63
                                 maximum: 65535.0
                                 minimum: 1.0
@@ -1455,10 +1581,12 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -1482,6 +1610,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -1502,12 +1631,14 @@ spec:
                           nullable: true
                           properties:
                             awsSigv4:
-                              description: The key that signs those requests. See the policy reference.
+                              description: The key that signs those requests.
                               properties:
                                 credentialsSecret:
+                                  description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's `awsCredentials` or the pod's cloud identity.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -1515,6 +1646,7 @@ spec:
                                   - name
                                   type: object
                                 region:
+                                  description: Signing region of the backends.
                                   maxLength: 64
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                   type: string
@@ -1537,30 +1669,35 @@ spec:
                           nullable: true
                           x-kubernetes-int-or-string: true
                         group:
-                          description: Pools the disks of the pods that have the same cache name and ServiceAccount. See the policy reference.
+                          description: Pools the disks of the pods that have the same cache name and ServiceAccount.
                           nullable: true
                           properties:
                             members:
+                              description: Makes the pods readers of another policy's group, which outlives them.
                               nullable: true
                               properties:
                                 account:
+                                  description: The ServiceAccount that a member must have. Defaults to the one in the same namespace whose name is `policy`.
                                   maxLength: 317
+                                  nullable: true
                                   pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                   type: string
                                 policy:
+                                  description: The members' `cache.name`, which defaults to the name of their SidecarPolicy in the same namespace.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
                               required:
-                              - account
                               - policy
                               type: object
                             port:
+                              description: Port on the pod's IP for the other members. Defaults to 15474, plus one for each earlier listener that has a group.
                               maximum: 65535.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             readers:
+                              description: ServiceAccounts besides the members' own that may read through the group.
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -1585,7 +1722,7 @@ spec:
                           - Allow
                           type: string
                         local:
-                          description: The cache on local disk, whose files are not encrypted. See the policy reference.
+                          description: The cache on local disk, whose files are not encrypted.
                           nullable: true
                           properties:
                             capacity:
@@ -1594,12 +1731,14 @@ spec:
                                 - 512Ki, 10Mi, 1.5Gi...
                               - multipleOf: 1
                                 pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              description: 'Maximum disk space, at least 1Mi. Default: 1Gi.'
                               maxLength: 24
                               maximum: 999999999.0
                               minimum: 0.0
                               nullable: true
                               x-kubernetes-int-or-string: true
                             directory:
+                              description: Directory for the cache's files.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
@@ -1716,10 +1855,11 @@ spec:
                           description: Follows up to 10 redirects to the same backend.
                           type: boolean
                         grpc:
-                          description: Checks the gRPC health service (`grpc.health.v1`) instead of `path`. See the policy reference.
+                          description: Checks the gRPC health service (`grpc.health.v1`) instead of `path`.
                           nullable: true
                           properties:
                             service:
+                              description: Service to check, such as `shop.Orders`. Defaults to the whole server.
                               maxLength: 256
                               minLength: 1
                               nullable: true
@@ -1919,20 +2059,23 @@ spec:
                       - Cancel
                       type: string
                     outlierDetection:
-                      description: Passive health checks. See the policy reference.
+                      description: Passive health checks.
                       properties:
                         baseEjectionTime:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
                         consecutiveErrors:
+                          description: 'Number of consecutive failures that eject a backend. Default: 5.'
                           maximum: 1000.0
                           minimum: 0.0
                           type: integer
                         maxEjectedPercent:
+                          description: 'Maximum percentage of a site''s usable backends that can be ejected, rounded down. Default: 50.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
@@ -1941,6 +2084,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Maximum duration of an ejection. Default: 5m.'
                           maxLength: 32
                           type: string
                       type: object
@@ -1957,26 +2101,30 @@ spec:
                       - message: 'port must not be 15470, where the sidecar serves /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     proxyProtocol:
-                      description: PROXY protocol settings. See the policy reference.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
+                          description: Requires a PROXY protocol v1 or v2 header and closes connections without one.
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits. See the policy reference.
+                      description: Request rate limits.
                       items:
                         properties:
                           burst:
+                            description: Maximum burst of requests after an idle period. Defaults to the value of `requests`.
                             maximum: 100000.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           header:
+                            description: Header that groups requests when `scope` is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             nullable: true
                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                             type: string
                           name:
+                            description: Name of the limit in responses, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
@@ -1985,13 +2133,16 @@ spec:
                             - enum:
                               - 1500ms, 5s, 1h30m...
                             - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                            description: 'Period that `requests` applies to. Default: 1s.'
                             maxLength: 32
                             type: string
                           requests:
+                            description: Number of requests allowed per period (see `per`).
                             maximum: 1000000.0
                             minimum: 1.0
                             type: integer
                           scope:
+                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -2016,9 +2167,10 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     retries:
-                      description: Which requests are retried, how many times and after what delay. See the policy reference.
+                      description: Which requests are retried, how many times and after what delay.
                       properties:
                         attempts:
+                          description: Maximum number of retries after the first try. Defaults to `2`.
                           maximum: 10.0
                           minimum: 0.0
                           nullable: true
@@ -2028,10 +2180,12 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Minimum delay before a retry. Defaults to no delay.
                           maxLength: 32
                           nullable: true
                           type: string
                         codes:
+                          description: HTTP statuses, from 400 to 599, that trigger a retry. Defaults to 502, 503 and 504.
                           items:
                             maximum: 599.0
                             minimum: 400.0
@@ -2040,6 +2194,7 @@ spec:
                           nullable: true
                           type: array
                         grpcCodes:
+                          description: gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. Defaults to none.
                           items:
                             enum:
                             - CANCELLED
@@ -2063,6 +2218,7 @@ spec:
                           nullable: true
                           type: array
                         methods:
+                          description: HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Defaults to GET, HEAD and OPTIONS without a body.
                           items:
                             anyOf:
                             - enum:
@@ -2074,26 +2230,33 @@ spec:
                           nullable: true
                           type: array
                         slow:
+                          description: If true, a GET or HEAD is retried on another backend whenever `timeouts.firstByte` expires.
                           type: boolean
                       type: object
                     routes:
-                      description: Rules that match requests, modify them and choose their sites. See the policy reference.
+                      description: Rules that match requests, modify them and choose their sites.
                       items:
                         properties:
                           backendRefs:
+                            description: Sites and Services to split requests among. Defaults to the listener's sites, in failover order.
                             items:
                               properties:
                                 canary:
+                                  description: Pauses traffic to this site if it fails significantly more often than the route's other sites.
                                   type: boolean
                                 filters:
+                                  description: Filters for the requests that are assigned to this entry.
                                   items:
                                     properties:
                                       cors:
+                                        description: Allows cross-origin requests from browsers.
                                         nullable: true
                                         properties:
                                           allowCredentials:
+                                            description: Allows requests with cookies or other credentials.
                                             type: boolean
                                           allowHeaders:
+                                            description: Allowed request headers, or `*` for all.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2102,6 +2265,7 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowMethods:
+                                            description: Allowed methods besides GET, HEAD and POST, or `*` for all.
                                             items:
                                               maxLength: 32
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2110,6 +2274,7 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowOrigins:
+                                            description: Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
                                             items:
                                               maxLength: 253
                                               pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
@@ -2118,6 +2283,7 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           exposeHeaders:
+                                            description: Response headers that scripts may read, or `*` for all.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2126,20 +2292,25 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           maxAge:
+                                            description: Seconds for which a browser may cache the result of a preflight request. Defaults to `5`.
                                             minimum: 1.0
                                             type: integer
                                         type: object
                                       requestHeaderModifier:
+                                        description: Modifies request headers.
                                         nullable: true
                                         properties:
                                           add:
+                                            description: Headers to append to existing values.
                                             items:
                                               properties:
                                                 name:
+                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
+                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2153,6 +2324,7 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
+                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2161,13 +2333,16 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
+                                            description: Headers to set, replacing existing values.
                                             items:
                                               properties:
                                                 name:
+                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
+                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2182,20 +2357,25 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       requestMirror:
+                                        description: Mirrors requests to another site.
                                         nullable: true
                                         properties:
                                           backendRef:
+                                            description: The site or Service to mirror to.
                                             properties:
                                               name:
+                                                description: Name of the site, or of a Service if `port` is set.
                                                 maxLength: 63
                                                 minLength: 1
                                                 type: string
                                               namespace:
+                                                description: Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the policy.
                                                 maxLength: 63
                                                 minLength: 1
                                                 nullable: true
                                                 type: string
                                               port:
+                                                description: Port number of the Service (policies only).
                                                 maximum: 65535.0
                                                 minimum: 1.0
                                                 nullable: true
@@ -2204,15 +2384,19 @@ spec:
                                             - name
                                             type: object
                                           credentials:
+                                            description: Keeps `Authorization` and `Cookie` in mirrored requests.
                                             type: boolean
                                           fraction:
+                                            description: Fraction of requests to mirror, for finer control than `percent`.
                                             nullable: true
                                             properties:
                                               denominator:
+                                                description: Denominator of the fraction. Defaults to `100`.
                                                 maximum: 1000000.0
                                                 minimum: 1.0
                                                 type: integer
                                               numerator:
+                                                description: Numerator of the fraction.
                                                 maximum: 1000000.0
                                                 minimum: 0.0
                                                 type: integer
@@ -2220,6 +2404,7 @@ spec:
                                             - numerator
                                             type: object
                                           percent:
+                                            description: Percentage of requests to mirror. Defaults to `100`.
                                             maximum: 100.0
                                             minimum: 0.0
                                             nullable: true
@@ -2228,14 +2413,17 @@ spec:
                                         - backendRef
                                         type: object
                                       requestRedirect:
+                                        description: Responds with a redirect.
                                         nullable: true
                                         properties:
                                           hostname:
+                                            description: Host name to redirect to, without a port. Defaults to the request's host.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
+                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
@@ -2243,6 +2431,7 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
+                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
@@ -2251,10 +2440,12 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
+                                                description: Replaces the matched prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
                                               type:
+                                                description: Whether to replace the entire path or only the matched prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -2263,11 +2454,13 @@ spec:
                                             - type
                                             type: object
                                           port:
+                                            description: Port to redirect to. Defaults to the port of `scheme` if that is set, or else the request's port.
                                             maximum: 65535.0
                                             minimum: 1.0
                                             nullable: true
                                             type: integer
                                           scheme:
+                                            description: Scheme to redirect to. Defaults to the request's scheme.
                                             enum:
                                             - http
                                             - https
@@ -2275,6 +2468,7 @@ spec:
                                             nullable: true
                                             type: string
                                           statusCode:
+                                            description: Status code of the redirect. Defaults to `302`.
                                             enum:
                                             - 301
                                             - 302
@@ -2286,16 +2480,20 @@ spec:
                                             type: integer
                                         type: object
                                       responseHeaderModifier:
+                                        description: Modifies response headers.
                                         nullable: true
                                         properties:
                                           add:
+                                            description: Headers to append to existing values.
                                             items:
                                               properties:
                                                 name:
+                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
+                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2309,6 +2507,7 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
+                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2317,13 +2516,16 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
+                                            description: Headers to set, replacing existing values.
                                             items:
                                               properties:
                                                 name:
+                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
+                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2338,6 +2540,7 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       type:
+                                        description: Type of the filter.
                                         enum:
                                         - RequestHeaderModifier
                                         - ResponseHeaderModifier
@@ -2347,14 +2550,17 @@ spec:
                                         - CORS
                                         type: string
                                       urlRewrite:
+                                        description: Rewrites the URL sent to the backend.
                                         nullable: true
                                         properties:
                                           hostname:
+                                            description: Replaces the `Host` header.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
+                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
@@ -2362,6 +2568,7 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
+                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
@@ -2370,10 +2577,12 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
+                                                description: Replaces the matched prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
                                               type:
+                                                description: Whether to replace the entire path or only the matched prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -2389,20 +2598,24 @@ spec:
                                   minItems: 1
                                   type: array
                                 name:
+                                  description: Name of the site, or of a Service if `port` is set.
                                   maxLength: 63
                                   minLength: 1
                                   type: string
                                 namespace:
+                                  description: Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the policy.
                                   maxLength: 63
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 port:
+                                  description: Port number of the Service (policies only).
                                   maximum: 65535.0
                                   minimum: 1.0
                                   nullable: true
                                   type: integer
                                 weight:
+                                  description: Share of requests relative to the route's other sites, regardless of how many backends each has. Defaults to `1`.
                                   maximum: 1000000.0
                                   minimum: 0.0
                                   type: integer
@@ -2413,14 +2626,18 @@ spec:
                             minItems: 1
                             type: array
                           filters:
+                            description: Filters that modify or redirect requests, or modify responses.
                             items:
                               properties:
                                 cors:
+                                  description: Allows cross-origin requests from browsers.
                                   nullable: true
                                   properties:
                                     allowCredentials:
+                                      description: Allows requests with cookies or other credentials.
                                       type: boolean
                                     allowHeaders:
+                                      description: Allowed request headers, or `*` for all.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2429,6 +2646,7 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowMethods:
+                                      description: Allowed methods besides GET, HEAD and POST, or `*` for all.
                                       items:
                                         maxLength: 32
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2437,6 +2655,7 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowOrigins:
+                                      description: Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
                                         pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
@@ -2445,6 +2664,7 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     exposeHeaders:
+                                      description: Response headers that scripts may read, or `*` for all.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2453,20 +2673,25 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     maxAge:
+                                      description: Seconds for which a browser may cache the result of a preflight request. Defaults to `5`.
                                       minimum: 1.0
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
+                                  description: Modifies request headers.
                                   nullable: true
                                   properties:
                                     add:
+                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2480,6 +2705,7 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
+                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2488,13 +2714,16 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
+                                      description: Headers to set, replacing existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2512,20 +2741,25 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host'
                                     rule: '[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
+                                  description: Mirrors requests to another site.
                                   nullable: true
                                   properties:
                                     backendRef:
+                                      description: The site or Service to mirror to.
                                       properties:
                                         name:
+                                          description: Name of the site, or of a Service if `port` is set.
                                           maxLength: 63
                                           minLength: 1
                                           type: string
                                         namespace:
+                                          description: Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the policy.
                                           maxLength: 63
                                           minLength: 1
                                           nullable: true
                                           type: string
                                         port:
+                                          description: Port number of the Service (policies only).
                                           maximum: 65535.0
                                           minimum: 1.0
                                           nullable: true
@@ -2534,15 +2768,19 @@ spec:
                                       - name
                                       type: object
                                     credentials:
+                                      description: Keeps `Authorization` and `Cookie` in mirrored requests.
                                       type: boolean
                                     fraction:
+                                      description: Fraction of requests to mirror, for finer control than `percent`.
                                       nullable: true
                                       properties:
                                         denominator:
+                                          description: Denominator of the fraction. Defaults to `100`.
                                           maximum: 1000000.0
                                           minimum: 1.0
                                           type: integer
                                         numerator:
+                                          description: Numerator of the fraction.
                                           maximum: 1000000.0
                                           minimum: 0.0
                                           type: integer
@@ -2550,6 +2788,7 @@ spec:
                                       - numerator
                                       type: object
                                     percent:
+                                      description: Percentage of requests to mirror. Defaults to `100`.
                                       maximum: 100.0
                                       minimum: 0.0
                                       nullable: true
@@ -2563,14 +2802,17 @@ spec:
                                   - message: 'fraction must not be more than 1: lower numerator, or raise denominator'
                                     rule: '!has(self.fraction) || self.fraction.numerator <= (has(self.fraction.denominator) ? self.fraction.denominator : 100)'
                                 requestRedirect:
+                                  description: Responds with a redirect.
                                   nullable: true
                                   properties:
                                     hostname:
+                                      description: Host name to redirect to, without a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
+                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
@@ -2578,6 +2820,7 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
@@ -2586,10 +2829,12 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the matched prefix of the path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
                                         type:
+                                          description: Whether to replace the entire path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -2601,11 +2846,13 @@ spec:
                                       - message: path must set exactly the field that matches its type
                                         rule: has(self.replaceFullPath) == (self.type == 'ReplaceFullPath') && has(self.replacePrefixMatch) == (self.type == 'ReplacePrefixMatch')
                                     port:
+                                      description: Port to redirect to. Defaults to the port of `scheme` if that is set, or else the request's port.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       nullable: true
                                       type: integer
                                     scheme:
+                                      description: Scheme to redirect to. Defaults to the request's scheme.
                                       enum:
                                       - http
                                       - https
@@ -2613,6 +2860,7 @@ spec:
                                       nullable: true
                                       type: string
                                     statusCode:
+                                      description: Status code of the redirect. Defaults to `302`.
                                       enum:
                                       - 301
                                       - 302
@@ -2624,16 +2872,20 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
+                                  description: Modifies response headers.
                                   nullable: true
                                   properties:
                                     add:
+                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2647,6 +2899,7 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
+                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2655,13 +2908,16 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
+                                      description: Headers to set, replacing existing values.
                                       items:
                                         properties:
                                           name:
+                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
+                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -2679,6 +2935,7 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host'
                                     rule: '[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
+                                  description: Type of the filter.
                                   enum:
                                   - RequestHeaderModifier
                                   - ResponseHeaderModifier
@@ -2688,14 +2945,17 @@ spec:
                                   - CORS
                                   type: string
                                 urlRewrite:
+                                  description: Rewrites the URL sent to the backend.
                                   nullable: true
                                   properties:
                                     hostname:
+                                      description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
+                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
@@ -2703,6 +2963,7 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
@@ -2711,10 +2972,12 @@ spec:
                                           - enum:
                                             - a path that starts with /
                                           - pattern: ^/[!$-;=@-~]*$
+                                          description: Replaces the matched prefix of the path.
                                           maxLength: 1024
                                           nullable: true
                                           type: string
                                         type:
+                                          description: Whether to replace the entire path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -2736,26 +2999,32 @@ spec:
                             minItems: 1
                             type: array
                           matches:
+                            description: Match conditions. Defaults to all requests.
                             items:
                               properties:
                                 grpcMethod:
+                                  description: Regular expression for the method name of a gRPC call, which is the last segment of its path.
                                   maxLength: 256
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 headers:
+                                  description: Headers to match.
                                   items:
                                     properties:
                                       name:
+                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
+                                        description: How to compare the value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
+                                        description: Value or regular expression to match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -2772,6 +3041,7 @@ spec:
                                   - name
                                   x-kubernetes-list-type: map
                                 method:
+                                  description: Method to match, in uppercase. Defaults to any method.
                                   enum:
                                   - GET
                                   - HEAD
@@ -2786,14 +3056,17 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
+                                  description: Path to match, without the query. Defaults to any path.
                                   properties:
                                     type:
+                                      description: How to compare the path. Defaults to `PathPrefix`.
                                       enum:
                                       - Exact
                                       - PathPrefix
                                       - RegularExpression
                                       type: string
                                     value:
+                                      description: Path or regular expression to match. Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
                                       type: string
@@ -2804,18 +3077,22 @@ spec:
                                   - message: value must be a regular expression in RE2 syntax
                                     rule: '!has(self.type) || self.type != ''RegularExpression'' || !has(self.value) || (''''.matches(self.value) ? true : true)'
                                 queryParams:
+                                  description: Query parameters to match.
                                   items:
                                     properties:
                                       name:
+                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
+                                        description: How to compare the value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
+                                        description: Value or regular expression to match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -2836,10 +3113,12 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the route in logs, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           onSiteDown:
+                            description: How to handle requests for a site with no healthy backend. Defaults to Fail, or UseOthers if `splitBy` is set.
                             enum:
                             - Fail
                             - UseOthers
@@ -2847,9 +3126,11 @@ spec:
                             nullable: true
                             type: string
                           retry:
+                            description: Retry policy for this route.
                             nullable: true
                             properties:
                               attempts:
+                                description: Maximum number of retries after the first try. Defaults to `2`.
                                 maximum: 10.0
                                 minimum: 0.0
                                 nullable: true
@@ -2859,10 +3140,12 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Minimum delay before a retry. Defaults to no delay.
                                 maxLength: 32
                                 nullable: true
                                 type: string
                               codes:
+                                description: HTTP statuses, from 400 to 599, that trigger a retry. Defaults to 502, 503 and 504.
                                 items:
                                   maximum: 599.0
                                   minimum: 400.0
@@ -2871,6 +3154,7 @@ spec:
                                 nullable: true
                                 type: array
                               grpcCodes:
+                                description: gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. Defaults to none.
                                 items:
                                   enum:
                                   - CANCELLED
@@ -2894,6 +3178,7 @@ spec:
                                 nullable: true
                                 type: array
                               methods:
+                                description: HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Defaults to GET, HEAD and OPTIONS without a body.
                                 items:
                                   anyOf:
                                   - enum:
@@ -2906,6 +3191,7 @@ spec:
                                 type: array
                             type: object
                           sessionPersistence:
+                            description: Keeps each client on one backend, by means of a cookie or header that the sidecar sets.
                             nullable: true
                             properties:
                               absoluteTimeout:
@@ -2913,42 +3199,51 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
                                 type: string
                               cookieConfig:
+                                description: Settings of the cookie.
                                 properties:
                                   lifetimeType:
+                                    description: A Session cookie lasts until the browser is closed. Defaults to `Session`.
                                     enum:
                                     - Session
                                     - Permanent
                                     type: string
                                 type: object
                               sessionName:
+                                description: Name of the cookie or header. Defaults to a name that is unique to the route.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               type:
+                                description: Whether the sidecar sets a cookie, or a response header that the client must send back. Defaults to `Cookie`.
                                 enum:
                                 - Cookie
                                 - Header
                                 type: string
                             type: object
                           splitBy:
+                            description: 'Makes the split sticky: requests with the same authenticated user, header value or cookie value go to the same site.'
                             nullable: true
                             properties:
                               cookie:
+                                description: Name of a cookie that the application sets.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               header:
+                                description: Name of a header, such as `X-User`.
                                 maxLength: 128
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               user:
+                                description: If `true`, requests with the same authenticated client name go to the same site.
                                 enum:
                                 - true
                                 type: boolean
@@ -2957,12 +3252,14 @@ spec:
                             - message: exactly one of user, header and cookie is required
                               rule: 'has(self.user) ? !has(self.header) && !has(self.cookie) : has(self.header) != has(self.cookie)'
                           timeouts:
+                            description: Timeouts for this route, overriding the listener's.
                             properties:
                               backendRequest:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Per-try timeout, until the end of the response.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -2971,6 +3268,7 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Timeout for the entire request, including retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -2994,7 +3292,7 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change. See the policy reference.'
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -3002,9 +3300,11 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -3013,6 +3313,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535.0
                           minimum: 1.0
@@ -3023,13 +3324,16 @@ spec:
                       - name
                       type: object
                     sidekick:
-                      description: Built-in endpoints compatible with MinIO's sidekick load balancer. See the policy reference.
+                      description: Built-in endpoints compatible with MinIO's sidekick load balancer.
                       properties:
                         certificates:
+                          description: 'GET `/v1/certificates` returns the listener''s self-signed certificate in PEM, or 404 if it has none. Default: false.'
                           type: boolean
                         health:
+                          description: 'GET `/v1/health` returns 200 if any site has a healthy backend, and 502 otherwise. Default: false.'
                           type: boolean
                         metrics:
+                          description: 'GET `/.prometheus/metrics` returns requests, errors and bytes per backend, with the metric names of MinIO''s sidekick. Default: false.'
                           type: boolean
                       type: object
                     sites:
@@ -3047,10 +3351,14 @@ spec:
                                   not: {}
                         properties:
                           awsSigv4:
-                            description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none. See the policy reference.
+                            description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none.
                             nullable: true
                             properties:
+                              asPod:
+                                description: Makes the site the pod's own S3 endpoint.
+                                type: boolean
                               clientEndpoints:
+                                description: Host names that S3 clients use as their endpoint.
                                 items:
                                   anyOf:
                                   - enum:
@@ -3062,9 +3370,11 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: set
                               credentialsSecret:
+                                description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's `awsCredentials` or the pod's cloud identity.
                                 nullable: true
                                 properties:
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -3072,23 +3382,27 @@ spec:
                                 - name
                                 type: object
                               region:
+                                description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               service:
+                                description: 'Signing name of the AWS service, such as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               unsignedPayload:
+                                description: Leaves S3 request bodies unsigned on plaintext connections too; over TLS they are never signed.
                                 type: boolean
                             required:
                             - region
                             type: object
                           backends:
-                            description: Sources of the site's backends. Fields as in spec.http.backends.
+                            description: Sources of the site's backends.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -3113,9 +3427,11 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -3125,13 +3441,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -3141,6 +3460,7 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -3151,6 +3471,7 @@ spec:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
                                     rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -3158,9 +3479,11 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`, without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -3169,6 +3492,7 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                       maxLength: 63
                                       maximum: 65535.0
                                       minimum: 1.0
@@ -3179,6 +3503,7 @@ spec:
                                   - name
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                                   maximum: 1000.0
                                   minimum: 0.0
                                   type: integer
@@ -3235,17 +3560,20 @@ spec:
                                   properties:
                                     identity:
                                       not: {}
-                            description: Uses TLS for requests and health checks to the backends. Fields as in spec.tcp.backendTls.
+                            description: Uses TLS for requests and health checks to the backends.
                             nullable: true
                             properties:
                               caSecret:
+                                description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                 nullable: true
                                 properties:
                                   key:
+                                    description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                     maxLength: 253
                                     pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                     type: string
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -3253,9 +3581,11 @@ spec:
                                 - name
                                 type: object
                               clientCertificateSecret:
+                                description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                 nullable: true
                                 properties:
                                   name:
+                                    description: Name of the Secret.
                                     maxLength: 253
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                     type: string
@@ -3273,9 +3603,11 @@ spec:
                                       properties:
                                         accounts:
                                           not: {}
+                                description: Mutual TLS with operator-issued identities.
                                 nullable: true
                                 properties:
                                   accounts:
+                                    description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                     items:
                                       anyOf:
                                       - enum:
@@ -3289,18 +3621,22 @@ spec:
                                     type: array
                                 type: object
                               insecureSkipVerify:
+                                description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                 type: boolean
                               maxVersion:
+                                description: Maximum TLS version. Defaults to `TLSv1.3`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               minVersion:
+                                description: Minimum TLS version. Defaults to `TLSv1.2`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               serverName:
+                                description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                 maxLength: 253
                                 nullable: true
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3336,13 +3672,14 @@ spec:
                       nullable: true
                       type: string
                     timeouts:
-                      description: Request timeouts. See the policy reference.
+                      description: Request timeouts.
                       properties:
                         connect:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for connecting to a backend, including TLS. Default: 2s.'
                           maxLength: 32
                           type: string
                         firstByte:
@@ -3350,6 +3687,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Time to wait for the response to a GET or HEAD before it may be retried on another backend.
                           maxLength: 32
                           type: string
                         idle:
@@ -3357,6 +3695,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Fails a request that makes no progress in either direction for this long. Default: 5m.'
                           maxLength: 32
                           type: string
                         keepAlive:
@@ -3364,6 +3703,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'How long an idle backend connection is kept open. Default: 3s.'
                           maxLength: 32
                           type: string
                         total:
@@ -3371,6 +3711,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Timeout for the entire request, including retries and bodies. Defaults to no timeout.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -3406,6 +3747,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -3413,21 +3755,25 @@ spec:
                           - name
                           type: object
                         clientCa:
-                          description: Requests client certificates (mutual TLS). See the policy reference.
+                          description: Requests client certificates (mutual TLS).
                           nullable: true
                           properties:
                             mode:
+                              description: 'Required rejects clients without a certificate; Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
+                              description: Secret with the CA certificates used to verify clients.
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -3438,10 +3784,11 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: Uses the sidecar's operator-issued identity as the certificate. See the policy reference.
+                          description: Uses the sidecar's operator-issued identity as the certificate.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 anyOf:
                                 - enum:
@@ -3462,10 +3809,11 @@ spec:
                           - TLSv1.3
                           type: string
                         selfSigned:
-                          description: Uses a self-signed certificate that each sidecar generates at startup. See the policy reference.
+                          description: Uses a self-signed certificate that each sidecar generates at startup.
                           nullable: true
                           properties:
                             hosts:
+                              description: Host names and IP addresses to include in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3483,20 +3831,24 @@ spec:
                       - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context. See the policy reference.
+                      description: Traces each request using W3C Trace Context.
                       nullable: true
                       properties:
                         export:
+                          description: Sends a span for each sampled request to an OpenTelemetry collector.
                           nullable: true
                           properties:
                             headersSecret:
+                              description: 'Secret with headers for the collector, such as an API key, one `Name: value` per line.'
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the headers. Default: headers.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -3504,20 +3856,25 @@ spec:
                               - name
                               type: object
                             serviceName:
+                              description: 'Value of `service.name` in spans. Default: sidecar.'
                               maxLength: 255
                               minLength: 1
                               type: string
                             tls:
+                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
+                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
+                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -3525,9 +3882,11 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
+                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
+                                      description: Name of the Secret.
                                       maxLength: 253
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                       type: string
@@ -3535,9 +3894,11 @@ spec:
                                   - name
                                   type: object
                                 identity:
+                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
+                                      description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
@@ -3551,18 +3912,22 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
+                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                   type: boolean
                                 maxVersion:
+                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
+                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
+                                  description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3580,6 +3945,7 @@ spec:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
                               - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              description: URL of the collector's traces endpoint, such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
                               type: string
                           required:
@@ -3591,6 +3957,7 @@ spec:
                           - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
+                          description: 'Samples one in this many new traces, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
@@ -3686,6 +4053,7 @@ spec:
                     items:
                       properties:
                         name:
+                          description: Name of the Secret in the pod's namespace.
                           maxLength: 253
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                           type: string
@@ -3698,25 +4066,29 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                   livenessProbe:
-                    description: Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3 failures. See the policy reference.
+                    description: Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3 failures.
                     nullable: true
                     properties:
                       failureThreshold:
+                        description: Number of consecutive failures after which the kubelet restarts the sidecar.
                         maximum: 86400.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       initialDelaySeconds:
+                        description: Seconds between the container's start and the first probe.
                         maximum: 3600.0
                         minimum: 0.0
                         nullable: true
                         type: integer
                       periodSeconds:
+                        description: Seconds between probes.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       timeoutSeconds:
+                        description: Seconds after which a probe fails.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
@@ -3756,10 +4128,11 @@ spec:
                     - Restart
                     type: string
                   proxy:
-                    description: Forward proxy for the sidecar's requests to STS, cache stores and token issuers. See the policy reference.
+                    description: Forward proxy for the sidecar's requests to STS, cache stores and token issuers.
                     nullable: true
                     properties:
                       noProxy:
+                        description: 'Hosts that bypass the proxy: domains and IP addresses, each with an optional port, and CIDR ranges.'
                         items:
                           maxLength: 260
                           pattern: ^[-A-Za-z0-9*._:/\[\]]+$
@@ -3772,18 +4145,22 @@ spec:
                         - enum:
                           - http(s)://HOST[:PORT][/PATH]
                         - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                        description: URL of a proxy that needs no credentials, such as `http://proxy.example.com:3128`.
                         maxLength: 2048
                         nullable: true
                         type: string
                       urlSecret:
+                        description: Secret with the URL of a proxy that needs credentials, such as `http://USER:PASSWORD@proxy.example.com:3128`.
                         nullable: true
                         properties:
                           key:
                             default: url
+                            description: Key in the Secret that holds the URL.
                             maxLength: 253
                             pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                             type: string
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
@@ -3798,10 +4175,11 @@ spec:
                     default:
                       limits: {}
                       requests: {}
-                    description: CPU, memory and ephemeral storage requests and limits for the sidecar. See the policy reference.
+                    description: CPU, memory and ephemeral storage requests and limits for the sidecar.
                     properties:
                       limits:
                         default: {}
+                        description: Resource limits. Defaults to `128Mi` memory and no CPU limit.
                         properties:
                           cpu:
                             anyOf:
@@ -3809,6 +4187,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -3820,6 +4199,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -3831,6 +4211,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -3839,6 +4220,7 @@ spec:
                         type: object
                       requests:
                         default: {}
+                        description: Resources that the scheduler reserves. Defaults to `50m` CPU and `32Mi` memory.
                         properties:
                           cpu:
                             anyOf:
@@ -3846,6 +4228,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -3857,6 +4240,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -3868,6 +4252,7 @@ spec:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -3883,10 +4268,11 @@ spec:
                     - message: 'requests.ephemeral-storage must not be more than limits.ephemeral-storage: raise the limit or lower the request'
                       rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage) || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage))) <= 0'
                   rollout:
-                    description: Rolls out a new image, from the policy or the operator, to a fraction of new pods first. See the policy reference.
+                    description: Rolls out a new image, from the policy or the operator, to a fraction of new pods first.
                     nullable: true
                     properties:
                       approvedImage:
+                        description: Promotes this image to all new pods immediately, even after a halted rollout.
                         maxLength: 512
                         nullable: true
                         pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
@@ -3897,10 +4283,12 @@ spec:
                           - 1% to 100%
                         - pattern: ^([1-9][0-9]?|100)%$
                         default: 10%
+                        description: Percentage of new pods that get the new image first.
                         maxLength: 4
                         type: string
                       proceed:
                         default: Automatic
+                        description: Automatic promotes the image to all new pods once `window` has elapsed.
                         enum:
                         - Automatic
                         - Manual
@@ -3911,6 +4299,7 @@ spec:
                           - 1500ms, 5s, 1h30m...
                         - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         default: 10m
+                        description: How long the first canary pod must run before all new pods get the image.
                         maxLength: 32
                         type: string
                     type: object
@@ -3921,25 +4310,29 @@ spec:
                     nullable: true
                     type: integer
                   startupProbe:
-                    description: Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600 failures. Fields as in spec.injection.livenessProbe.
+                    description: Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600 failures.
                     nullable: true
                     properties:
                       failureThreshold:
+                        description: Number of consecutive failures after which the kubelet restarts the sidecar.
                         maximum: 86400.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       initialDelaySeconds:
+                        description: Seconds between the container's start and the first probe.
                         maximum: 3600.0
                         minimum: 0.0
                         nullable: true
                         type: integer
                       periodSeconds:
+                        description: Seconds between probes.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       timeoutSeconds:
+                        description: Seconds after which a probe fails.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
@@ -3947,19 +4340,22 @@ spec:
                     type: object
                   volumeMounts:
                     default: []
-                    description: Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. See the policy reference.
+                    description: Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache.
                     items:
                       properties:
                         mountPath:
+                          description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
                           pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
                           type: string
                         name:
+                          description: Name of the volume in the pod.
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
+                          description: 'Mounts the volume read-only. Default: false.'
                           type: boolean
                       required:
                       - mountPath
@@ -4009,10 +4405,11 @@ spec:
                     minimum: 1.0
                     type: integer
                   redis:
-                    description: Also serves the store to Redis clients, on loopback. See the policy reference.
+                    description: Also serves the store to Redis clients, on loopback.
                     nullable: true
                     properties:
                       cacheDatabases:
+                        description: Databases, from 0 to 15, whose oldest keys are evicted when the store is full.
                         items:
                           maximum: 15.0
                           minimum: 0.0
@@ -4021,15 +4418,17 @@ spec:
                         type: array
                       port:
                         default: 6379
+                        description: Port for Redis clients.
                         maximum: 65535.0
                         minimum: 1.0
                         type: integer
                       waitForPeers:
                         default: true
+                        description: Acknowledges a write once the reachable peers have it, or after a second.
                         type: boolean
                     type: object
                   snapshot:
-                    description: Writes snapshots, so that data survives even if all sidecars stop. See the policy reference.
+                    description: Writes snapshots, so that data survives even if all sidecars stop.
                     nullable: true
                     properties:
                       interval:
@@ -4038,9 +4437,11 @@ spec:
                           - 1500ms, 5s, 1h30m...
                         - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         default: 5m
+                        description: Interval between snapshots.
                         maxLength: 32
                         type: string
                       mountPath:
+                        description: Directory under one of `injection.volumeMounts`, with space for twice the data.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -4193,15 +4594,17 @@ spec:
                                       properties:
                                         method:
                                           not: {}
-                                description: gRPC service and method to match. See the policy reference.
+                                description: gRPC service and method to match.
                                 nullable: true
                                 properties:
                                   method:
+                                    description: The method, such as `Charge`. Defaults to all methods.
                                     maxLength: 256
                                     nullable: true
                                     pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
                                     type: string
                                   service:
+                                    description: The service with its package, such as `pay.Pay`.
                                     maxLength: 256
                                     pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
                                     type: string
@@ -4224,16 +4627,18 @@ spec:
                                 nullable: true
                                 type: string
                               path:
-                                description: Path to match, without the query. Defaults to any path. Fields as in spec.http.authentication.public.path.
+                                description: Path to match, without the query. Defaults to any path.
                                 nullable: true
                                 properties:
                                   type:
+                                    description: How to compare the path. Defaults to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
+                                    description: Path or regular expression to match. Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
                                     type: string
@@ -4306,7 +4711,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   open:
-                    description: Ports that accept every caller, even in plaintext, such as those for an ingress controller or Prometheus. See the policy reference.
+                    description: Ports that accept every caller, even in plaintext, such as those for an ingress controller or Prometheus.
                     items:
                       allOf:
                       - anyOf:
@@ -4320,6 +4725,7 @@ spec:
                                 not: {}
                       properties:
                         ports:
+                          description: Container ports to open.
                           items:
                             maximum: 65535.0
                             minimum: 1.0
@@ -4328,6 +4734,7 @@ spec:
                           minItems: 1
                           type: array
                         to:
+                          description: Names of the ServiceAccounts in this namespace whose pods open the ports. Defaults to all accounts.
                           items:
                             maxLength: 253
                             pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
@@ -4364,16 +4771,20 @@ spec:
                 type: object
               podSelector:
                 default: {}
-                description: Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace. See the policy reference.
+                description: Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace.
                 properties:
                   matchExpressions:
+                    description: matchExpressions is a list of label selector requirements.
                     items:
                       properties:
                         key:
+                          description: key is the label key that the selector applies to.
                           type: string
                         operator:
+                          description: operator represents a key's relationship to a set of values.
                           type: string
                         values:
+                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -4385,6 +4796,7 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
+                    description: matchLabels is a map of {key,value} pairs.
                     type: object
                 type: object
               priority:
@@ -4394,6 +4806,206 @@ spec:
                 maximum: 1000000.0
                 minimum: -1000000.0
                 type: integer
+              s3:
+                allOf:
+                - anyOf:
+                  - properties:
+                      caSecret:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        caSecret:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      credentialsSecret:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        credentialsSecret:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      endpoint:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        endpoint:
+                          not: {}
+                description: Caches S3 for unmodified applications. Adds the HTTP listener `s3` on 127.0.0.1:15469, and sets `AWS_ENDPOINT_URL_S3` in new pods. The sidecar signs the requests, so every caller in the pod acts as the pod's role.
+                nullable: true
+                properties:
+                  caSecret:
+                    description: Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
+                    nullable: true
+                    properties:
+                      key:
+                        default: ca.crt
+                        description: Key in the Secret that holds the PEM certificates.
+                        maxLength: 253
+                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        type: string
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  cache:
+                    allOf:
+                    - anyOf:
+                      - properties:
+                          immutable:
+                            enum:
+                            - 'any but empty: set or remove this key'
+                      - not:
+                          properties:
+                            immutable:
+                              not: {}
+                    description: Settings of the cache. Defaults to 1Gi of local disk.
+                    nullable: true
+                    properties:
+                      group:
+                        description: Pools the disks of the pods that have the same cache name and ServiceAccount.
+                        nullable: true
+                        properties:
+                          members:
+                            description: Makes the pods readers of another policy's group, which outlives them.
+                            nullable: true
+                            properties:
+                              account:
+                                description: The ServiceAccount that a member must have. Defaults to the one in the same namespace whose name is `policy`.
+                                maxLength: 317
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                type: string
+                              policy:
+                                description: The members' `cache.name`, which defaults to the name of their SidecarPolicy in the same namespace.
+                                maxLength: 253
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                type: string
+                            required:
+                            - policy
+                            type: object
+                          port:
+                            description: Port on the pod's IP for the other members. Defaults to 15474, plus one for each earlier listener that has a group.
+                            maximum: 65535.0
+                            minimum: 1.0
+                            nullable: true
+                            type: integer
+                          readers:
+                            description: ServiceAccounts besides the members' own that may read through the group.
+                            items:
+                              maxLength: 317
+                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                              type: string
+                            maxItems: 64
+                            type: array
+                        type: object
+                      immutable:
+                        description: Limits `revalidateAfter` to the paths of objects that never change, such as `*.parquet` or `/BUCKET/models/*`.
+                        items:
+                          maxLength: 1024
+                          pattern: ^[/*][^?#\s]*$
+                          type: string
+                        maxItems: 64
+                        minItems: 1
+                        nullable: true
+                        type: array
+                      kmsObjects:
+                        description: Whether KMS-encrypted objects are cached. Defaults to `Bypass`.
+                        enum:
+                        - Bypass
+                        - Allow
+                        type: string
+                      local:
+                        description: The cache on local disk, whose files are not encrypted.
+                        nullable: true
+                        properties:
+                          capacity:
+                            anyOf:
+                            - enum:
+                              - 512Ki, 10Mi, 1.5Gi...
+                            - multipleOf: 1
+                              pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            default: 1Gi
+                            description: Maximum disk space, at least 1Mi.
+                            maxLength: 24
+                            maximum: 999999999.0
+                            minimum: 0.0
+                            nullable: true
+                            x-kubernetes-int-or-string: true
+                          directory:
+                            description: Directory for the cache's files.
+                            maxLength: 1024
+                            minLength: 1
+                            nullable: true
+                            type: string
+                        type: object
+                      members:
+                        description: Reads through the permanent members that have this name for their cache and their ServiceAccount.
+                        maxLength: 63
+                        nullable: true
+                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                      name:
+                        description: Name of the cache's group, and of its data on disk. Defaults to `kv.name`, or else the policy's name.
+                        maxLength: 55
+                        nullable: true
+                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                      revalidateAfter:
+                        anyOf:
+                        - enum:
+                          - 1500ms, 5s, 1h30m...
+                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        description: Time for which a role that the store has allowed to read an object gets hits without another request. Defaults to the time that `members` have, or else `0s`.
+                        maxLength: 32
+                        nullable: true
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: members cannot be used with name, local or group, which belong in the members' policy
+                      rule: '!has(self.members) || !(has(self.name) || has(self.local) || has(self.group))'
+                  credentialsSecret:
+                    description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the pod's role, from IRSA, EKS Pod Identity or `awsCredentials`.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  endpoint:
+                    anyOf:
+                    - enum:
+                      - http(s)://HOST[:PORT][/PATH]
+                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    description: URL of another store, such as `http://minio:9000`. Defaults to AWS's endpoint for `region`.
+                    maxLength: 2048
+                    nullable: true
+                    type: string
+                  region:
+                    description: Region of the buckets, such as `eu-central-1`.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - region
+                type: object
+                x-kubernetes-validations:
+                - message: 'endpoint must not have a path: clients name the bucket'
+                  rule: '!has(self.endpoint) || self.endpoint.matches(''://[^/]+/?$'')'
+                - message: caSecret needs an https endpoint
+                  rule: '!has(self.caSecret) || !has(self.endpoint) || self.endpoint.startsWith(''https:'')'
               tcp:
                 description: TCP listeners that the sidecar opens for the application. Each connection is proxied unchanged to one backend.
                 items:
@@ -4418,17 +5030,20 @@ spec:
                             not: {}
                   properties:
                     accessLog:
-                      description: Logs one line to standard output when a connection ends. See the policy reference.
+                      description: Logs one line to standard output when a connection ends.
                       nullable: true
                       properties:
                         errorsOnly:
+                          description: Logs only connections and sessions that ended abnormally.
                           type: boolean
                         format:
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
+                          description: 'Logs one in this many connections or sessions, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
@@ -4442,14 +5057,16 @@ spec:
                       maxLength: 112
                       type: string
                     backendLimits:
-                      description: Concurrency limits per backend, for this sidecar. See the policy reference.
+                      description: Concurrency limits per backend, for this sidecar.
                       properties:
                         maxConnections:
+                          description: Maximum connections per backend. Defaults to unlimited.
                           maximum: 1000000.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         maxQueued:
+                          description: 'Maximum queued clients. Default: 1024.'
                           maximum: 65536.0
                           minimum: 0.0
                           type: integer
@@ -4458,6 +5075,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Time in the queue after which a client is disconnected. Default: 5s.'
                           maxLength: 32
                           type: string
                       type: object
@@ -4492,10 +5110,12 @@ spec:
                           nullable: true
                           properties:
                             key:
+                              description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                               maxLength: 253
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -4507,6 +5127,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -4524,10 +5145,11 @@ spec:
                                 properties:
                                   accounts:
                                     not: {}
-                          description: Mutual TLS with operator-issued identities. See the policy reference.
+                          description: Mutual TLS with operator-issued identities.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                               items:
                                 anyOf:
                                 - enum:
@@ -4577,10 +5199,11 @@ spec:
                       - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                         rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                     backends:
-                      description: Backend sources, balanced as one set. Defaults to the captured Service or host, if any. Fields as in spec.http.backends.
+                      description: Backend sources, balanced as one set. Defaults to the captured Service or host, if any.
                       items:
                         properties:
                           addresses:
+                            description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                             items:
                               maxLength: 80
                               not:
@@ -4605,9 +5228,11 @@ spec:
                             nullable: true
                             type: array
                           dns:
+                            description: The addresses of a DNS name, re-resolved when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends. Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -4617,13 +5242,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535.0
                                 minimum: 1.0
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -4633,6 +5261,7 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -4643,6 +5272,7 @@ spec:
                             - message: 'port is required for address records, and must be left out with record: Srv'
                               rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                           service:
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -4650,9 +5280,11 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -4661,6 +5293,7 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                 maxLength: 63
                                 maximum: 65535.0
                                 minimum: 1.0
@@ -4671,6 +5304,7 @@ spec:
                             - name
                             type: object
                           weight:
+                            description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                             maximum: 1000.0
                             minimum: 0.0
                             type: integer
@@ -4705,18 +5339,22 @@ spec:
                             properties:
                               tls:
                                 not: {}
-                      description: Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is set. See the policy reference.
+                      description: Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is set.
                       properties:
                         enabled:
+                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
+                          description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
                         http:
+                          description: Sends an HTTP GET, often to another port.
                           nullable: true
                           properties:
                             expectedStatuses:
+                              description: 'Status codes that count as healthy, each a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - enum:
@@ -4738,6 +5376,7 @@ spec:
                               - enum:
                                 - HOST or HOST:PORT
                               - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              description: Host header. Defaults to the backend's address.
                               maxLength: 259
                               nullable: true
                               type: string
@@ -4746,6 +5385,7 @@ spec:
                               - enum:
                                 - a path that starts with /
                               - pattern: ^/[!-~]*$
+                              description: Path to request.
                               maxLength: 1024
                               type: string
                           required:
@@ -4756,43 +5396,54 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default: 5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
+                          description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
                         mysql:
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
+                          description: 'Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. Default: true.'
                           type: boolean
                         port:
+                          description: Port to send checks to. Defaults to the backend's port.
                           maximum: 65535.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         postgres:
+                          description: Checks that a PostgreSQL server accepts sessions, and optionally its role.
                           nullable: true
                           properties:
                             database:
+                              description: Database to connect to. Defaults to the user name.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the password. Default: password.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -4800,6 +5451,7 @@ spec:
                               - name
                               type: object
                             role:
+                              description: Logs in and requires this role.
                               enum:
                               - Primary
                               - Replica
@@ -4807,21 +5459,26 @@ spec:
                               nullable: true
                               type: string
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 128
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
+                          description: Checks that a Redis server responds, and optionally its role.
                           nullable: true
                           properties:
                             passwordSecret:
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the password. Default: password.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -4829,6 +5486,7 @@ spec:
                               - name
                               type: object
                             role:
+                              description: Requires this role, as reported by ROLE.
                               enum:
                               - Master
                               - Replica
@@ -4836,6 +5494,7 @@ spec:
                               nullable: true
                               type: string
                             user:
+                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -4849,19 +5508,24 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
+                          description: TLS settings for the check, overriding backendTls.
                           nullable: true
                           properties:
                             caSecret:
+                              description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -4869,9 +5533,11 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
+                              description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -4879,9 +5545,11 @@ spec:
                               - name
                               type: object
                             identity:
+                              description: Mutual TLS with operator-issued identities.
                               nullable: true
                               properties:
                                 accounts:
+                                  description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                   items:
                                     anyOf:
                                     - enum:
@@ -4895,18 +5563,22 @@ spec:
                                   type: array
                               type: object
                             insecureSkipVerify:
+                              description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                               type: boolean
                             maxVersion:
+                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
+                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
+                              description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -4920,24 +5592,29 @@ spec:
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                             rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                         udp:
+                          description: Sends a datagram and waits for a reply.
                           nullable: true
                           properties:
                             expect:
+                              description: Expected reply prefix, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
+                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
+                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
+                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -4949,6 +5626,7 @@ spec:
                           - message: 'expect and expectHex cannot both be set: remove one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark a backend down. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -4981,13 +5659,14 @@ spec:
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     keepAlive:
-                      description: 'TCP keepalive: detects dead peers on idle connections. See the policy reference.'
+                      description: 'TCP keepalive: detects dead peers on idle connections.'
                       properties:
                         after:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Idle time before the first probe. Default: 30s.'
                           maxLength: 32
                           type: string
                         interval:
@@ -4995,9 +5674,11 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between unanswered probes. Default: 5s.'
                           maxLength: 32
                           type: string
                         probes:
+                          description: 'Number of unanswered probes that close the connection. Default: 3.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -5017,20 +5698,23 @@ spec:
                       - Close
                       type: string
                     outlierDetection:
-                      description: Passive health checks. Fields as in spec.http.outlierDetection.
+                      description: Passive health checks.
                       properties:
                         baseEjectionTime:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
                         consecutiveErrors:
+                          description: 'Number of consecutive failures that eject a backend. Default: 5.'
                           maximum: 1000.0
                           minimum: 0.0
                           type: integer
                         maxEjectedPercent:
+                          description: 'Maximum percentage of a site''s usable backends that can be ejected, rounded down. Default: 50.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
@@ -5039,6 +5723,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Maximum duration of an ejection. Default: 5m.'
                           maxLength: 32
                           type: string
                       type: object
@@ -5062,11 +5747,13 @@ spec:
                       nullable: true
                       type: string
                     proxyProtocol:
-                      description: PROXY protocol settings. See the policy reference.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
+                          description: 'Requires a PROXY protocol v1 or v2 header and closes connections without one. Default: false.'
                           type: boolean
                         send:
+                          description: PROXY protocol version to send to backends, before any TLS handshake.
                           enum:
                           - V1
                           - V2
@@ -5075,10 +5762,11 @@ spec:
                           type: string
                       type: object
                     rebalance:
-                      description: When a backend joins or recovers, closes excess connections to other backends, longest idle first, so that clients reconnect. See the policy reference.
+                      description: When a backend joins or recovers, closes excess connections to other backends, longest idle first, so that clients reconnect.
                       nullable: true
                       properties:
                         connectionsPerSecond:
+                          description: 'Maximum connections that each sidecar closes per second. Default: 1.'
                           maximum: 1000.0
                           minimum: 1.0
                           type: integer
@@ -5087,6 +5775,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Minimum idle time before rebalancing closes a connection. Default: 5s.'
                           maxLength: 32
                           type: string
                       type: object
@@ -5094,13 +5783,15 @@ spec:
                       - message: quiet must be longer than zero
                         rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
                     routes:
-                      description: Routes connections by TLS server name (SNI), without terminating TLS. See the policy reference.
+                      description: Routes connections by TLS server name (SNI), without terminating TLS.
                       items:
                         properties:
                           backends:
+                            description: Backend sources, balanced as one set.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -5125,9 +5816,11 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -5137,13 +5830,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -5153,6 +5849,7 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -5163,6 +5860,7 @@ spec:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
                                     rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -5170,9 +5868,11 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`, without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5181,6 +5881,7 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                       maxLength: 63
                                       maximum: 65535.0
                                       minimum: 1.0
@@ -5191,6 +5892,7 @@ spec:
                                   - name
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                                   maximum: 1000.0
                                   minimum: 0.0
                                   type: integer
@@ -5202,6 +5904,7 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the route in logs and metrics.
                             maxLength: 63
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                             type: string
@@ -5209,6 +5912,7 @@ spec:
                             - message: '"all" is reserved for connections without a route: choose another name'
                               rule: self != 'all'
                           serverNames:
+                            description: Server names to match, such as `a.example.com`, or `*.example.com` for all subdomains.
                             items:
                               maxLength: 253
                               pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
@@ -5229,7 +5933,7 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change. Fields as in spec.http.service.'
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -5237,9 +5941,11 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5248,6 +5954,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535.0
                           minimum: 1.0
@@ -5258,13 +5965,15 @@ spec:
                       - name
                       type: object
                     sites:
-                      description: Sites in failover order, instead of `backends`. See the policy reference.
+                      description: Sites in failover order, instead of `backends`.
                       items:
                         properties:
                           backends:
+                            description: Backend sources, balanced as one set.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -5289,9 +5998,11 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -5301,13 +6012,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -5317,6 +6031,7 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -5327,6 +6042,7 @@ spec:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
                                     rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -5334,9 +6050,11 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`, without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5345,6 +6063,7 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                       maxLength: 63
                                       maximum: 65535.0
                                       minimum: 1.0
@@ -5355,6 +6074,7 @@ spec:
                                   - name
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                                   maximum: 1000.0
                                   minimum: 0.0
                                   type: integer
@@ -5366,6 +6086,7 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the site in logs and metrics.
                             maxLength: 63
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                             type: string
@@ -5392,13 +6113,14 @@ spec:
                       nullable: true
                       type: string
                     timeouts:
-                      description: Connection timeouts. See the policy reference.
+                      description: Connection timeouts.
                       properties:
                         connect:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for connecting to a backend, including TLS. Default: 5s.'
                           maxLength: 32
                           type: string
                         idle:
@@ -5406,6 +6128,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Closes a connection with no traffic in either direction for this long. Default: 1h.'
                           maxLength: 32
                           type: string
                         user:
@@ -5413,6 +6136,7 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long because the peer is dead or not reading.
                           maxLength: 32
                           nullable: true
                           type: string
@@ -5448,6 +6172,7 @@ spec:
                           nullable: true
                           properties:
                             name:
+                              description: Name of the Secret.
                               maxLength: 253
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                               type: string
@@ -5455,21 +6180,25 @@ spec:
                           - name
                           type: object
                         clientCa:
-                          description: Requests client certificates (mutual TLS). Fields as in spec.http.tls.clientCa.
+                          description: Requests client certificates (mutual TLS).
                           nullable: true
                           properties:
                             mode:
+                              description: 'Required rejects clients without a certificate; Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
+                              description: Secret with the CA certificates used to verify clients.
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -5480,10 +6209,11 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: Uses the sidecar's operator-issued identity as the certificate. Fields as in spec.http.tls.identity.
+                          description: Uses the sidecar's operator-issued identity as the certificate.
                           nullable: true
                           properties:
                             accounts:
+                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 anyOf:
                                 - enum:
@@ -5510,10 +6240,11 @@ spec:
                           - Allow
                           type: string
                         selfSigned:
-                          description: Uses a self-signed certificate that each sidecar generates at startup. Fields as in spec.http.tls.selfSigned.
+                          description: Uses a self-signed certificate that each sidecar generates at startup.
                           nullable: true
                           properties:
                             hosts:
+                              description: Host names and IP addresses to include in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -5585,17 +6316,20 @@ spec:
                 items:
                   properties:
                     accessLog:
-                      description: Logs one line to standard output when a session ends. Fields as in spec.tcp.accessLog.
+                      description: Logs one line to standard output when a session ends.
                       nullable: true
                       properties:
                         errorsOnly:
+                          description: Logs only connections and sessions that ended abnormally.
                           type: boolean
                         format:
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
+                          description: 'Logs one in this many connections or sessions, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
@@ -5609,10 +6343,11 @@ spec:
                       maxLength: 15
                       type: string
                     backends:
-                      description: Backend sources, balanced as one set. Defaults to the captured Service or host. Fields as in spec.http.backends.
+                      description: Backend sources, balanced as one set. Defaults to the captured Service or host.
                       items:
                         properties:
                           addresses:
+                            description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                             items:
                               maxLength: 80
                               not:
@@ -5637,9 +6372,11 @@ spec:
                             nullable: true
                             type: array
                           dns:
+                            description: The addresses of a DNS name, re-resolved when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
+                                description: How addresses are grouped into backends. Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -5649,13 +6386,16 @@ spec:
                                 - enum:
                                   - a host name alone
                                 - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
+                                description: Port to use with each address.
                                 maximum: 65535.0
                                 minimum: 1.0
                                 type: integer
                               record:
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -5665,6 +6405,7 @@ spec:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
                                 - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -5675,6 +6416,7 @@ spec:
                             - message: 'port is required for address records, and must be left out with record: Srv'
                               rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                           service:
+                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
@@ -5682,9 +6424,11 @@ spec:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
                                 - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                description: Name of the Service, such as `api`, without its namespace or domain.
                                 maxLength: 63
                                 type: string
                               namespace:
+                                description: Namespace of the Service. Defaults to the policy's namespace.
                                 maxLength: 63
                                 nullable: true
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5693,6 +6437,7 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
+                                description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                 maxLength: 63
                                 maximum: 65535.0
                                 minimum: 1.0
@@ -5703,6 +6448,7 @@ spec:
                             - name
                             type: object
                           weight:
+                            description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                             maximum: 1000.0
                             minimum: 0.0
                             type: integer
@@ -5733,19 +6479,23 @@ spec:
                             properties:
                               tls:
                                 not: {}
-                      description: 'Active health checks for each backend: a datagram, or a TCP or HTTP check on `port`. Fields as in spec.tcp.health.'
+                      description: 'Active health checks for each backend: a datagram, or a TCP or HTTP check on `port`.'
                       nullable: true
                       properties:
                         enabled:
+                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
+                          description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
                         http:
+                          description: Sends an HTTP GET, often to another port.
                           nullable: true
                           properties:
                             expectedStatuses:
+                              description: 'Status codes that count as healthy, each a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - enum:
@@ -5767,6 +6517,7 @@ spec:
                               - enum:
                                 - HOST or HOST:PORT
                               - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              description: Host header. Defaults to the backend's address.
                               maxLength: 259
                               nullable: true
                               type: string
@@ -5775,6 +6526,7 @@ spec:
                               - enum:
                                 - a path that starts with /
                               - pattern: ^/[!-~]*$
+                              description: Path to request.
                               maxLength: 1024
                               type: string
                           required:
@@ -5785,43 +6537,54 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Interval between checks of a backend. Default: 5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
+                          description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
                         mysql:
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
+                          description: 'Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. Default: true.'
                           type: boolean
                         port:
+                          description: Port to send checks to. Defaults to the backend's port.
                           maximum: 65535.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         postgres:
+                          description: Checks that a PostgreSQL server accepts sessions, and optionally its role.
                           nullable: true
                           properties:
                             database:
+                              description: Database to connect to. Defaults to the user name.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the password. Default: password.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -5829,6 +6592,7 @@ spec:
                               - name
                               type: object
                             role:
+                              description: Logs in and requires this role.
                               enum:
                               - Primary
                               - Replica
@@ -5836,21 +6600,26 @@ spec:
                               nullable: true
                               type: string
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 128
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
+                          description: Checks that a Redis server responds, and optionally its role.
                           nullable: true
                           properties:
                             passwordSecret:
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the password. Default: password.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -5858,6 +6627,7 @@ spec:
                               - name
                               type: object
                             role:
+                              description: Requires this role, as reported by ROLE.
                               enum:
                               - Master
                               - Replica
@@ -5865,6 +6635,7 @@ spec:
                               nullable: true
                               type: string
                             user:
+                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -5878,19 +6649,24 @@ spec:
                           - enum:
                             - 1500ms, 5s, 1h30m...
                           - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
+                          description: TLS settings for the check, overriding backendTls.
                           nullable: true
                           properties:
                             caSecret:
+                              description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
+                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -5898,9 +6674,11 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
+                              description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
+                                  description: Name of the Secret.
                                   maxLength: 253
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                   type: string
@@ -5908,9 +6686,11 @@ spec:
                               - name
                               type: object
                             identity:
+                              description: Mutual TLS with operator-issued identities.
                               nullable: true
                               properties:
                                 accounts:
+                                  description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                   items:
                                     anyOf:
                                     - enum:
@@ -5924,18 +6704,22 @@ spec:
                                   type: array
                               type: object
                             insecureSkipVerify:
+                              description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                               type: boolean
                             maxVersion:
+                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
+                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
+                              description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -5949,24 +6733,29 @@ spec:
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                             rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                         udp:
+                          description: Sends a datagram and waits for a reply.
                           nullable: true
                           properties:
                             expect:
+                              description: Expected reply prefix, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
+                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
+                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
+                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -5978,6 +6767,7 @@ spec:
                           - message: 'expect and expectHex cannot both be set: remove one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
+                          description: 'Number of consecutive failed checks that mark a backend down. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -6025,7 +6815,7 @@ spec:
                       minimum: 1.0
                       type: integer
                     service:
-                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change. Fields as in spec.http.service.'
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -6033,9 +6823,11 @@ spec:
                           - enum:
                             - NAME alone, with the namespace in its own field
                           - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          description: Name of the Service, such as `api`, without its namespace or domain.
                           maxLength: 63
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -6044,6 +6836,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                           maxLength: 63
                           maximum: 65535.0
                           minimum: 1.0
@@ -6065,13 +6858,15 @@ spec:
                       - message: sessionTimeout must be longer than zero
                         rule: self.matches('[1-9]')
                     sites:
-                      description: Sites in failover order, instead of `backends`. Fields as in spec.tcp.sites.
+                      description: Sites in failover order, instead of `backends`.
                       items:
                         properties:
                           backends:
+                            description: Backend sources, balanced as one set.
                             items:
                               properties:
                                 addresses:
+                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
@@ -6096,9 +6891,11 @@ spec:
                                   nullable: true
                                   type: array
                                 dns:
+                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
+                                      description: How addresses are grouped into backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -6108,13 +6905,16 @@ spec:
                                       - enum:
                                         - a host name alone
                                       - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
+                                      description: Port to use with each address.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       type: integer
                                     record:
+                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -6124,6 +6924,7 @@ spec:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
                                       - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -6134,6 +6935,7 @@ spec:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
                                     rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                                 service:
+                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -6141,9 +6943,11 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own field
                                       - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      description: Name of the Service, such as `api`, without its namespace or domain.
                                       maxLength: 63
                                       type: string
                                     namespace:
+                                      description: Namespace of the Service. Defaults to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -6152,6 +6956,7 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
+                                      description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                       maxLength: 63
                                       maximum: 65535.0
                                       minimum: 1.0
@@ -6162,6 +6967,7 @@ spec:
                                   - name
                                   type: object
                                 weight:
+                                  description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                                   maximum: 1000.0
                                   minimum: 0.0
                                   type: integer
@@ -6173,6 +6979,7 @@ spec:
                             minItems: 1
                             type: array
                           name:
+                            description: Name of the site in logs and metrics.
                             maxLength: 63
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                             type: string
@@ -6258,28 +7065,38 @@ spec:
               rule: '!has(self.mesh) || !has(self.kv) || !(self.kv.port in [15472, 15473])'
             - message: 'mesh needs a native sidecar, which starts before the application: set injection.mode to Auto or Native'
               rule: '!has(self.mesh) || self.injection.mode != ''Container'''
+            - message: s3 adds a listener named s3 on port 15469, so other listeners must not use that name or port
+              rule: '!has(self.s3) || !has(self.http) || self.http.all(l, l.name != ''s3'' && (!has(l.port) || l.port != 15469))'
+            - message: s3.cache.name must equal kv.name and the names of other cache groups, which find their peers under one name
+              rule: '!has(self.s3) || !has(self.s3.cache) || [self.s3.cache].all(c, !has(c.group) || !has(c.name) || (has(self.kv) ? has(self.kv.name) && self.kv.name == c.name : !has(self.http) || self.http.all(b, !has(b.cache) || !has(b.cache.group) || !has(b.cache.name) || b.cache.name == c.name)))'
           status:
             description: The most recently observed status of the policy.
             nullable: true
             properties:
               conditions:
                 default: []
-                description: Accepted, ResolvedRefs, Programmed and Ready are always present. See the policy reference.
+                description: Accepted, ResolvedRefs, Programmed and Ready are always present.
                 items:
                   properties:
                     lastTransitionTime:
+                      description: lastTransitionTime is the last time the condition transitioned from one status to another.
                       format: date-time
                       type: string
                     message:
+                      description: message is a human readable message indicating details about the transition.
                       type: string
                     observedGeneration:
+                      description: observedGeneration represents the .metadata.generation that the condition was set based upon.
                       format: int64
                       type: integer
                     reason:
+                      description: reason contains a programmatic identifier indicating the reason for the condition's last transition.
                       type: string
                     status:
+                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -6336,17 +7153,21 @@ spec:
                     type: integer
                 type: object
               replacements:
-                description: Pods that are being replaced or cannot be replaced. See the policy reference.
+                description: Pods that are being replaced or cannot be replaced.
                 items:
                   properties:
                     controller:
+                      description: Reference to the controller, used to read its desired replica count.
                       nullable: true
                       properties:
                         apiVersion:
+                          description: API version of the object.
                           type: string
                         kind:
+                          description: Kind of the object.
                           type: string
                         name:
+                          description: Name of the object.
                           type: string
                       required:
                       - apiVersion
@@ -6354,31 +7175,42 @@ spec:
                       - name
                       type: object
                     different:
+                      description: Number of the owning controller's pods that did not match the policy.
                       minimum: 0.0
                       type: integer
                     generation:
+                      description: Generation of the policy.
                       format: int64
                       type: integer
                     message:
+                      description: The problem and a suggested fix.
                       nullable: true
                       type: string
                     namespace:
+                      description: Namespace of the pod.
                       type: string
                     owner:
+                      description: UID of the controller that replaces the pod.
                       type: string
                     pod:
+                      description: Name of the pod.
                       type: string
                     pods:
+                      description: Number of pods that the owning controller had.
                       minimum: 0.0
                       type: integer
                     revision:
+                      description: Revision of the controller's pod template, if its pods have one.
                       type: string
                     shape:
+                      description: Hash of the sidecar template expected in new pods.
                       type: string
                     since:
+                      description: When this state was entered.
                       format: date-time
                       type: string
                     state:
+                      description: 'Evicting: the pod was evicted, and further evictions wait until its replacement is ready.'
                       enum:
                       - Unchanged
                       - Bare
@@ -6388,6 +7220,7 @@ spec:
                       - Evicting
                       type: string
                     uid:
+                      description: UID of the pod.
                       type: string
                   required:
                   - different
@@ -6408,21 +7241,25 @@ spec:
                 - uid
                 x-kubernetes-list-type: map
               rollout:
-                description: Status of the image rollout, if injection.rollout is set. See the policy reference.
+                description: Status of the image rollout, if injection.rollout is set.
                 nullable: true
                 properties:
                   completedSince:
+                    description: Start time of a canary sidecar whose pod has completed.
                     format: date-time
                     nullable: true
                     type: string
                   failed:
+                    description: The pod whose sidecar failed, and the reason.
                     nullable: true
                     type: string
                   nextImage:
+                    description: Image being rolled out, or whose rollout was halted.
                     nullable: true
                     type: string
                   phase:
                     default: Stable
+                    description: 'Stable: no rollout is in progress.'
                     enum:
                     - Stable
                     - Canary
@@ -6430,11 +7267,13 @@ spec:
                     - Halted
                     type: string
                   since:
+                    description: Start time of a running canary sidecar.
                     format: date-time
                     nullable: true
                     type: string
                   stableImage:
                     default: ''
+                    description: Image for all new pods other than canaries.
                     type: string
                 type: object
             type: object
