@@ -86,10 +86,9 @@ pub(crate) fn account_needing_role(pod_spec: &Value, spec: &SidecarPolicySpec) -
     (lacks_role && !is_member).then(|| pod.service_account().to_owned())
 }
 
-/// Returns `true` if one of the pod's own containers has the variables of IRSA or Pod Identity.
+/// Returns `true` if a container of a pod without a sidecar has the variables of IRSA or Pod Identity.
 pub fn has_cloud_identity(pod: &Value) -> bool {
-    let pod = super::uninject::without_sidecar(pod);
-    split_containers(&PodView::new(&pod)).1.iter().any(|container| container.role().is_some())
+    split_containers(&PodView::new(pod)).1.iter().any(|container| container.role().is_some())
 }
 
 /// Returns the indices of the variables that [`configure`] added to a container's `env`.

@@ -4,7 +4,7 @@ use crds::names::annotations::POD_IDENTITY;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::{Api, Client, api::ListParams};
 use operator_injection::{
-    inject::s3::has_cloud_identity,
+    inject::{s3::has_cloud_identity, uninject::without_sidecar},
     prediction::{Effect, Finding},
 };
 use serde_json::{Value, json};
@@ -66,7 +66,7 @@ async fn has_role_in_cluster(client: &Client, namespace: &str, name: &str) -> Re
     let pods = Api::<Pod>::namespaced(client.clone(), namespace);
     let params = ListParams::default().fields(&format!("spec.serviceAccountName={name}"));
     let mut has_role = false;
-    visit_all(&pods, params, |pod| has_role |= has_cloud_identity(&json!(pod))).await?;
+    visit_all(&pods, params, |pod| has_role |= has_cloud_identity(&without_sidecar(&json!(pod)))).await?;
     Ok(has_role)
 }
 
