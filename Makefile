@@ -32,7 +32,9 @@ demo: ## Start a cluster, install the operator, and show all four parts and the 
 # Each argument of hack/test is a stage. Within a stage, the lists between `+` run in parallel.
 LINT := lint-rust+lint-scripts
 FIRST_TIER := build-tests test-sockets+test-libs+test-api,test-chart,test-link
-SERVERS := build-server-tests test-faults,test-s3,test-protocols+test-privileged,test-unsafe,test-databases,test-transparency,test-chart-go,test-chart-monitoring test-kernels-short
+SERVERS := build-server-tests test-s3,test-instructions+test-privileged,test-databases,test-transparency
+# .ci/run leaves these to `qualify`.
+SLOW_SERVERS := test-faults,test-protocols+test-unsafe,test-chart-go,test-chart-monitoring test-kernels-short
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/$(shell rustc -vV | sed -n 's/^host: //p')/debug
 
 # `test-sockets` runs every integration test except these, which need more than loopback and have their own targets.
@@ -46,6 +48,11 @@ API_TESTS := $(addprefix --test=,$(notdir $(API_SUITES)))
 # The other scenarios need both IP families or a database image, or do not depend on the IP family.
 IPV6_SCENARIOS := $(patsubst %,--skip=%::,all_parts applications configuration databases drill dual_stack platform references routes webhooks)
 IPV6_SCENARIOS += --skip=examples::all_in_one
+# These scenarios wait for minutes, need their own image, a browser or the whole cluster, or vary one that remains.
+SLOW_SCENARIOS := applications:: dashboard:: databases:: cache::ten_times cache_group::eight_pods \
+	all_parts::one_policy_permissive all_parts::one_policy_strict all_parts::several_policies_without_mesh \
+	all_parts::several_policies_permissive drill::backend_slower drill::full_store drill::healthy_shop \
+	mesh_switching::no_failures_with_hosts_file
 # Many tests wait on sockets and timers, so use more test threads than there are cores. The runner unlocks libtest's
 # --report-time; setting the variable for cargo itself would rebuild dependencies.
 TEST := hack/with-tools $(CARGO) --config 'target."cfg(all())".runner=["env","RUSTC_BOOTSTRAP=1"]' test --workspace --no-fail-fast
@@ -57,7 +64,7 @@ test-%: export GOGC ?= 300
 lint-%: export GOGC ?= 300
 demo: export GOGC ?= 300
 # rustc's allocator is faster with huge pages. Tests must not inherit this, because Redis reads it too.
-build build-tests build-server-tests: export MALLOC_CONF ?= thp:always,metadata_thp:always
+build build-tests build-server-tests lint-rust: export MALLOC_CONF ?= thp:always,metadata_thp:always
 
 .PHONY: test
 test: ## Run the unit, socket, process, chart and API server tests (no root, no cluster)
@@ -65,7 +72,7 @@ test: ## Run the unit, socket, process, chart and API server tests (no root, no 
 
 .PHONY: test-all
 test-all: ## Run `lint` and `test`, then the real-server, fault, sanitizer, cluster and disruption tests (needs root on Debian)
-	hack/test $(LINT) $(FIRST_TIER) $(SERVERS) test-e2e
+	hack/test $(LINT) $(FIRST_TIER) $(SERVERS) $(SLOW_SERVERS) test-e2e
 
 .PHONY: qualify
 qualify: ## Run every suite that .ci/run leaves out, or those in QUALIFY, unless it has passed on this commit (needs root; takes hours)
@@ -76,7 +83,7 @@ test-unit: ## Run only the Rust tests of `test`
 	hack/test build-tests test-sockets+test-libs+test-api
 
 .PHONY: test-servers
-test-servers: ## Run the parts of `test-all` that need root but no cluster
+test-servers: ## Run the S3, database, transparency and privileged tests, and check instructions per request (needs root, no cluster)
 	hack/test $(SERVERS)
 
 .PHONY: build
@@ -89,7 +96,7 @@ build-tests:
 
 .PHONY: build-server-tests
 build-server-tests:
-	$(CARGO) test --workspace --no-run $(addprefix --test=,databases faults protocols s3)
+	$(CARGO) test --workspace --no-run $(addprefix --test=,databases s3)
 
 .PHONY: test-images
 test-images: build
@@ -165,17 +172,21 @@ test-s3: build ## Run S3 clients through the sidecar against MinIO, and a sample
 	e2e/s3-reads/run compare --seed 1 --reads 8000 --match 'gcs stored-gzip' --sidecar $(DEBUG)/sidecar
 	e2e/s3-reads/run compare --seed 1 --reads 30000 --match 'ceph part= immutable' --sidecar $(DEBUG)/sidecar
 
-.PHONY: test-protocols
-test-protocols: build ## Test WebSocket, gRPC and ACME clients and a browser with the sidecar, and check instructions per request
-	hack/install-packages openssl chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy redis-server iproute2:ip util-linux:unshare
+.PHONY: test-instructions
+test-instructions: build ## Check the instructions per request, with and without the mesh
+	hack/install-packages openssl valgrind nghttp2-client:h2load nginx-light:nginx curl
 	e2e/bench/instructions --limits $(DEBUG)/sidecar
 	e2e/bench/mesh-instructions --limits $(DEBUG)/sidecar
+
+.PHONY: test-protocols
+test-protocols: build ## Test WebSocket, gRPC and ACME clients and a browser with the sidecar
+	hack/install-packages openssl chromium chromium-driver:chromedriver libnss3-tools:certutil nginx-light:nginx curl tinyproxy-bin:tinyproxy redis-server iproute2:ip util-linux:unshare
 	hack/install-packages openjdk-17-jdk-headless:javac libyaml-snake-java:/usr/share/java/snakeyaml.jar
 	$(CARGO) test --workspace --test protocols
 
 .PHONY: test-databases
 test-databases: build ## Run PostgreSQL, MySQL, Redis and DNS clients through the sidecar against real servers
-	hack/install-packages postgresql-15:/usr/lib/postgresql/15/bin/initdb mariadb-server-core:/usr/sbin/mariadbd mariadb-client-core:mariadb redis-server nats-server bind9-dnsutils:dig nftables:nft iproute2:ip util-linux:unshare
+	hack/install-packages postgresql-15:/usr/lib/postgresql/15/bin/initdb mariadb-server-core:/usr/sbin/mariadbd mariadb-client-core:mariadb redis-server nats-server bind9-dnsutils:dig openssl nftables:nft iproute2:ip util-linux:unshare
 	$(CARGO) test --workspace --test databases
 
 .PHONY: test-transparency
@@ -231,7 +242,13 @@ test-chart-monitoring: build ## Test the alerts, dashboard and scrape configurat
 
 .PHONY: test-scenarios
 test-scenarios: test-images ## Start a real cluster, run the scenarios and tear it down
+	hack/install-packages curl
 	TESTS=scenarios e2e/run
+
+.PHONY: test-scenarios-short
+test-scenarios-short: test-images ## Run `test-scenarios` without its slowest tests
+	hack/install-packages curl
+	TESTS=scenarios E2E_SKIP="$(SLOW_SCENARIOS)" e2e/run
 
 .PHONY: test-applications
 test-applications: test-images ## Run Redis, NATS, etcd, PostgreSQL, nginx and Prometheus without the mesh and in both modes (`test-all` runs only Strict)
