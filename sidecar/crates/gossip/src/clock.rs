@@ -71,14 +71,17 @@ impl HybridClock {
     /// The hybrid clock runs at half speed while it is ahead of the wall clock, so that the wall clock can
     /// catch up. It does not stop entirely, because tombstones are only collected as it advances.
     pub(crate) fn peek(&self, now: Now) -> Timestamp {
-        let elapsed =
-            self.last_read_at.map_or(Duration::ZERO, |read_at| now.monotonic.saturating_sub(read_at));
+        let wall = Timestamp::from_millis(now.wall_millis.clamp(MIN_WALL_MILLIS, MAX_WALL_MILLIS));
+        let latest = self.last_timestamp.max(wall);
+        // The commands of a pipeline share one `now`, and skip the 128-bit division.
+        let Some(read_at) = self.last_read_at.filter(|read_at| *read_at != now.monotonic) else {
+            return latest;
+        };
+        let elapsed = now.monotonic.saturating_sub(read_at);
         let half_elapsed = u64::try_from(elapsed.as_nanos() * (1 << 16) / 2_000_000).unwrap_or(u64::MAX);
         let ahead = Timestamp(self.last_timestamp.0.saturating_add(half_elapsed))
             .min(MAX_TIMESTAMP_FROM_ELAPSED_TIME);
-        self.last_timestamp
-            .max(ahead)
-            .max(Timestamp::from_millis(now.wall_millis.clamp(MIN_WALL_MILLIS, MAX_WALL_MILLIS)))
+        latest.max(ahead)
     }
 
     /// Returns how many milliseconds this clock is ahead of the wall clock.

@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::Range,
     time::Duration,
 };
 
@@ -44,7 +45,12 @@ struct WatchedPrefix {
 struct ChangeLog {
     /// The log contains every change after this revision.
     has_all_changes_after_revision: u64,
-    changes: VecDeque<(u64, Box<[u8]>)>,
+    /// The revision of each change, and the position of its key among all bytes that were ever logged.
+    changes: VecDeque<(u64, Range<usize>)>,
+    /// The keys share one buffer, which saves every write an allocation.
+    keys: Vec<u8>,
+    /// The position of the first byte in `keys`.
+    keys_start: usize,
     bytes: usize,
 }
 
@@ -89,8 +95,8 @@ impl ChangeHistory {
             has_all_changes_after_revision: self.global_log.has_all_changes_after_revision,
             ..ChangeLog::default()
         };
-        for (revision, key) in self.global_log.changes.iter().filter(|(_, key)| key.starts_with(prefix)) {
-            log.push(*revision, key, MAX_GLOBAL_LOG_BYTES);
+        for (revision, key) in self.global_log.changes_after(0, prefix) {
+            log.push(revision, key, MAX_GLOBAL_LOG_BYTES);
         }
         self.watched_prefixes.insert(prefix.into(), WatchedPrefix { log, last_polled_at: now });
         *self.prefix_lengths.entry(prefix.len()).or_default() += 1;
@@ -120,9 +126,7 @@ impl ChangeHistory {
         let watched = self.watched_prefixes.get(prefix).map(|watched| &watched.log);
         let mut logs = watched.into_iter().chain([&self.global_log]);
         let log = logs.find(|log| (log.has_all_changes_after_revision..=self.revision).contains(&since))?;
-        let first = log.changes.partition_point(|(revision, _)| *revision <= since);
-        let changes = log.changes.range(first..).map(|(revision, key)| (*revision, &**key));
-        Some(changes.filter(|(_, key)| key.starts_with(prefix)))
+        Some(log.changes_after(since, prefix))
     }
 
     fn max_log_bytes_per_prefix(&self) -> usize {
@@ -131,9 +135,18 @@ impl ChangeHistory {
 }
 
 impl ChangeLog {
+    fn changes_after<'a>(&'a self, since: u64, prefix: &'a [u8]) -> impl Iterator<Item = (u64, &'a [u8])> {
+        let first = self.changes.partition_point(|(revision, _)| *revision <= since);
+        let key_at = |range: &Range<usize>| &self.keys[range.start - self.keys_start..][..range.len()];
+        let changes = self.changes.range(first..).map(move |(revision, range)| (*revision, key_at(range)));
+        changes.filter(|(_, key)| key.starts_with(prefix))
+    }
+
     fn push(&mut self, revision: u64, key: &[u8], limit: usize) {
         self.bytes += key.len() + CHANGE_OVERHEAD_BYTES;
-        self.changes.push_back((revision, key.into()));
+        let start = self.keys_start + self.keys.len();
+        self.changes.push_back((revision, start..start + key.len()));
+        self.keys.extend_from_slice(key);
         self.trim(limit);
     }
 
@@ -143,6 +156,12 @@ impl ChangeLog {
         {
             self.bytes -= key.len() + CHANGE_OVERHEAD_BYTES;
             self.has_all_changes_after_revision = revision;
+            let unused_bytes = key.end - self.keys_start;
+            if unused_bytes > limit / 8 {
+                self.keys.drain(..unused_bytes);
+                self.keys.shrink_to(2 * limit);
+                self.keys_start = key.end;
+            }
         }
     }
 }

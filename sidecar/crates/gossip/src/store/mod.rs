@@ -157,11 +157,12 @@ impl Store {
         Some(EntryId::Tombstone { key_hash, timestamp })
     }
 
+    #[inline]
     pub(crate) fn entry(&self, id: EntryId) -> StoredEntry<'_> {
         match id {
             EntryId::Value(slot) => {
-                let version = self.slots[slot].version;
-                StoredEntry { key: self.slots.key(slot), version, value: self.slots.value(slot) }
+                let (key, value) = self.slots.key_and_value(slot);
+                StoredEntry { key, version: self.slots[slot].version, value }
             }
             EntryId::Tombstone { key_hash, timestamp } => {
                 let (key, version) = match self.tombstone(key_hash, timestamp) {
@@ -293,10 +294,11 @@ impl Store {
     ) -> EntryId {
         match current {
             Some(EntryId::Value(id)) if !version.is_tombstone() => {
-                self.value_bytes = self.value_bytes - self.slots.value(id).len() + value.len();
+                let old_value = self.slots.value(id);
+                self.value_bytes = self.value_bytes - old_value.len() + value.len();
                 self.value_trie.update(&self.slots[id], version, &self.digester);
-                if self.slots.value(id) != value {
-                    self.pins.preserve(id, self.slots.value(id));
+                if old_value != value {
+                    self.pins.preserve(id, old_value);
                     self.slots.set_value(id, key, value);
                 }
                 let slot = &mut self.slots[id];

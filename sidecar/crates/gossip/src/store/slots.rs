@@ -82,13 +82,17 @@ impl SlotArena {
     }
 
     pub(crate) fn key(&self, id: SlotId) -> &[u8] {
-        let slot = &self[id];
-        &self.log.get(slot.record)[..usize::from(slot.key_length)]
+        self.key_and_value(id).0
     }
 
     pub(crate) fn value(&self, id: SlotId) -> &[u8] {
+        self.key_and_value(id).1
+    }
+
+    #[inline]
+    pub(crate) fn key_and_value(&self, id: SlotId) -> (&[u8], &[u8]) {
         let slot = &self[id];
-        &self.log.get(slot.record)[usize::from(slot.key_length)..]
+        self.log.get(slot.record).split_at(usize::from(slot.key_length))
     }
 
     pub(crate) fn insert(&mut self, key: &[u8], key_hash: u64, version: Version, value: &[u8]) -> SlotId {
