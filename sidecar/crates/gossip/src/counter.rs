@@ -13,6 +13,12 @@ pub(crate) const MAX_SHARES: usize = 4096;
 
 const SHARE_BYTES: usize = 32;
 
+/// The ID of a share that stands for a written number, or for the sum of folded shares.
+const BASE_ID: u64 = 0;
+
+/// The ID of an empty share that closes the earlier generations to increments.
+const SEAL_ID: u64 = 1;
+
 /// An increment adds at most two shares, the total and the trailer to a value.
 pub(crate) const MAX_GROWTH_BYTES: usize = 4 * SHARE_BYTES;
 
@@ -46,7 +52,7 @@ impl Counter {
     pub(crate) fn from_number(number: i64, write: Version) -> Self {
         let generation = write.timestamp;
         Self {
-            shares: vec![Share { generation, id: 0, sequence: write.boot_id, sum: number }],
+            shares: vec![Share { generation, id: BASE_ID, sequence: write.boot_id, sum: number }],
             reset_at: Timestamp(generation.0.saturating_sub(1)),
             ttl_set_at: generation,
         }
@@ -67,9 +73,8 @@ impl Counter {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let total = self.shares.iter().fold(0_i64, |total, share| total.wrapping_add(share.sum));
         let mut value = Vec::with_capacity((self.shares.len() + 2) * SHARE_BYTES);
-        value.extend_from_slice(itoa::Buffer::new().format(total).as_bytes());
+        value.extend_from_slice(itoa::Buffer::new().format(sum_of(&self.shares)).as_bytes());
         let total_length = value.len() as u8;
         for share in &self.shares {
             let words = [share.generation.0, share.id, share.sequence, share.sum.cast_unsigned()];
@@ -91,13 +96,45 @@ impl Counter {
     }
 
     pub(crate) fn add(&mut self, amount: i64, id: u64, generation: Timestamp, clock: Timestamp) {
-        if let Some(share) = self.shares.iter_mut().rfind(|share| share.id == id) {
+        let mut open = self.shares.iter_mut().rev().take_while(|share| share.id != SEAL_ID);
+        if let Some(share) = open.find(|share| share.id == id) {
             share.sequence = clock.0;
             share.sum = share.sum.wrapping_add(amount);
         } else {
             self.shares.push(Share { generation, id, sequence: clock.0, sum: amount });
             self.shares.sort_unstable();
         }
+    }
+
+    /// Closes all shares to increments. `generation` must be later than theirs.
+    pub(crate) fn seal(&mut self, generation: Timestamp, clock: Timestamp) {
+        self.add(0, SEAL_ID, generation, clock);
+    }
+
+    pub(crate) fn sealed_count(&self) -> usize {
+        let Some(seal) = self.last_seal() else { return 0 };
+        self.shares.iter().take_while(|share| share.generation < seal.generation).count()
+    }
+
+    /// Replaces the sealed shares with their sum, if they and their seal are older than `cutoff`. To a join in
+    /// any release, that is a reset followed by an increment. Nodes that fold at once derive the same share.
+    pub(crate) fn fold(&mut self, cutoff: Timestamp) -> bool {
+        let Some(seal) = self.last_seal() else { return false };
+        let sealed = &self.shares[..self.sealed_count()];
+        // The sequence of a written number is not a time.
+        let increments = sealed.iter().filter(|share| share.id != BASE_ID);
+        let sequence = increments.map(|share| share.sequence).fold(seal.sequence, u64::max);
+        if sealed.is_empty() || sequence >= cutoff.0 {
+            return false;
+        }
+        let base = Share { generation: seal.generation, id: BASE_ID, sequence, sum: sum_of(sealed) };
+        self.shares.splice(..sealed.len(), [base]);
+        self.reset_at = Timestamp(seal.generation.0 - 1);
+        true
+    }
+
+    fn last_seal(&self) -> Option<Share> {
+        self.shares.iter().rfind(|share| share.id == SEAL_ID).copied()
     }
 
     /// Returns the counter with the latest state of every share that neither side has reset.
@@ -114,6 +151,15 @@ impl Counter {
         joined.shares.reverse();
         joined
     }
+}
+
+fn sum_of(shares: &[Share]) -> i64 {
+    shares.iter().fold(0, |total, share| total.wrapping_add(share.sum))
+}
+
+/// Returns the number of shares in a stored value, which need not be a counter.
+pub(crate) fn share_count(value: &[u8]) -> usize {
+    split(value).map_or(0, |(_, state)| state.len() / SHARE_BYTES)
 }
 
 pub(crate) fn is_counter(value: &[u8]) -> bool {
@@ -133,7 +179,30 @@ fn split(value: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Parses a decimal integer as Redis does, which allows no plus sign, spaces or leading zeros.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     match text {
-        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => str::from_utf8(text).ok()?.parse().ok(),
+        [b'0'] | [b'1'..=b'9', ..] => parse_digits(text)?.try_into().ok(),
+        [b'-', b'1'..=b'9', ..] => 0_i64.checked_sub_unsigned(parse_digits(&text[1..])?),
         _ => None,
+    }
+}
+
+fn parse_digits(digits: &[u8]) -> Option<u64> {
+    digits.iter().try_fold(0_u64, |number, digit| {
+        number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_only_canonical_integers() {
+        for number in [0, 7, -10, i64::MAX, i64::MIN] {
+            assert_eq!(parse_integer(number.to_string().as_bytes()), Some(number));
+        }
+        let too_large = ["9223372036854775808", "-9223372036854775809", "18446744073709551617"];
+        for text in ["", "-", "-0", "+1", "01", "1 ", "1a"].into_iter().chain(too_large) {
+            assert_eq!(parse_integer(text.as_bytes()), None, "{text}");
+        }
     }
 }

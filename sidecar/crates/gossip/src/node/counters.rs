@@ -29,9 +29,12 @@ impl Node {
         check_key_and_value(key, &[])?;
         self.make_room(now, Self::max_entry_bytes(key, &[0; counter::MAX_GROWTH_BYTES]));
         let existing = self.store.find(key);
-        let current = existing.and_then(|id| self.versioned_value(id));
-        let number =
-            current.map_or(Some(0), |value| parse_integer(value.bytes)).ok_or(WriteError::NotAnInteger)?;
+        let current =
+            existing.filter(|id| matches!(id, EntryId::Value(_))).map(|id| self.store.entry(id).value);
+        let number = current
+            .map(counter::visible_bytes)
+            .map_or(Some(0), parse_integer)
+            .ok_or(WriteError::NotAnInteger)?;
         let total = number.checked_add(amount).ok_or(WriteError::Overflow)?;
         let ttl = existing.and_then(|id| self.counter_ttl(now, id));
         // Most new counters get a TTL next. Rejecting that instead would leave them in place forever.
@@ -168,7 +171,7 @@ impl Node {
     }
 
     /// Returns the TTL with which a new state of a counter keeps the entry's deadline.
-    fn counter_ttl(&self, now: Now, id: EntryId) -> Option<Ttl> {
+    pub(super) fn counter_ttl(&self, now: Now, id: EntryId) -> Option<Ttl> {
         self.expiry.lease(id).map(|lease| Ttl { original_write: None, ..lease.to_ttl(now) })
     }
 }

@@ -9,8 +9,7 @@
 //! - In that round, the claimant joins every counter that differs from the giver's. The giver keeps the IDs
 //!   that it has used or received since the round began.
 //!
-//! A fault can therefore only lose an ID, whose shares then stay as they are. No share is ever removed,
-//! because a process that seems gone may be cut off, and return with a later state of it.
+//! A fault can therefore only lose an ID, whose shares then stay until they are [folded](super::folding).
 
 use std::time::Duration;
 

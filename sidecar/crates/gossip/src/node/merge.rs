@@ -121,8 +121,11 @@ impl Node {
             self.expiry.clear(id);
         }
         self.caches.record_entry(key, version.is_tombstone(), lease.is_some());
+        self.folding.record_value(value);
         let id = self.store.replace(current, key, version, value);
-        self.expiry.set(id, lease);
+        if lease.is_some() {
+            self.expiry.set(id, lease);
+        }
         if is_transient {
             self.store.set_transient(id, true);
         }

@@ -19,6 +19,7 @@ mod error;
 mod eviction;
 mod expired;
 mod expiry;
+mod folding;
 mod frames;
 mod handover;
 mod initiator;
@@ -55,7 +56,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use self::{
     cache::Caches, connections::PeerConnection, continuity::DataRetention, deletions::DeletionLog,
-    expired::RecentlyExpired, expiry::ExpiryIndex, handover::ShareIds, members::Membership,
+    expired::RecentlyExpired, expiry::ExpiryIndex, folding::Folding, handover::ShareIds, members::Membership,
     owners::Agreement, push::PushQueue, replication::ReplicationTracker, round::RoundScheduler,
     standalone::PeerMode, status::StartupState, turn_table::TurnTable, watermark::TombstoneCollector,
 };
@@ -103,6 +104,7 @@ pub struct Node {
     turns: TurnTable,
     agreement: Agreement,
     pub(crate) share_ids: ShareIds,
+    folding: Folding,
 
     /// Extra bytes allowed for tombstones, on top of one fifth of `max_size`. Tests lower this value.
     pub(crate) tombstone_headroom_bytes: usize,
@@ -144,6 +146,7 @@ impl Node {
             turns: TurnTable::default(),
             agreement: Agreement::default(),
             share_ids: ShareIds::default(),
+            folding: Folding::default(),
             rounds: RoundScheduler::new(now.monotonic, timings.connection_rotation_interval),
             tombstone_headroom_bytes: capacity::TOMBSTONE_HEADROOM_BYTES,
             protocol_versions: SUPPORTED_VERSIONS,

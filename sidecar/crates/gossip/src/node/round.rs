@@ -381,6 +381,7 @@ impl Round {
         let Some(connection) = node.connections.get(&self.connection) else { return };
         let (Some(peer), Some(info)) = (connection.peer_boot_id, connection.peer_info) else { return };
         let dialed = connection.dialed_address;
+        let protocol_version = connection.protocol_version;
         let roots_matched =
             connection.peer_root_digest == Some(self.root_digest) && !self.is_adopting_watermark;
         if self.is_peer_synced {
@@ -405,6 +406,7 @@ impl Round {
             self.clock_before_watermark_lag.min(self.peer_clock),
             self.start_clock,
         );
+        node.folding.record_round(now, peer, protocol_version, self.start_clock);
         node.record_peer_sync_state(dialed, info);
         // A node that is starting or leaving runs rounds back to back while there are peers left to sync
         // with.
@@ -457,14 +459,15 @@ impl Round {
                 None if is_below_watermark && !self.is_adopting_watermark => {}
                 None => self.key_hashes_to_fetch.push(*key_hash),
                 Some((_, local, _)) if local == remote => {}
+                Some((.., id)) if self.must_join_counter(node, *id) => {
+                    self.key_hashes_to_fetch.push(*key_hash);
+                    self.key_hashes_to_upload.push(*key_hash);
+                }
                 Some((_, local, _)) if local < remote => self.key_hashes_to_fetch.push(*key_hash),
-                Some((_, local, id)) => {
-                    let is_above_watermark = TimeWindow::containing(local.timestamp) > watermark;
-                    if is_above_watermark {
+                Some((_, local, _)) => {
+                    if TimeWindow::containing(local.timestamp) > watermark {
                         self.key_hashes_to_upload.push(*key_hash);
-                    }
-                    if self.is_adopting_watermark && !is_above_watermark || self.needs_older_state(node, *id)
-                    {
+                    } else if self.is_adopting_watermark {
                         self.key_hashes_to_fetch.push(*key_hash);
                     }
                 }
@@ -477,14 +480,15 @@ impl Round {
         }
     }
 
-    /// Returns whether to fetch an entry although the local version is higher. The peer's state of a counter
-    /// can still have increments that were made under the IDs that this round claims.
-    fn needs_older_state(&self, node: &Node, id: EntryId) -> bool {
+    /// Returns whether to exchange an entry in both directions. The lower version of a counter can still have
+    /// increments in shares that this node is about to claim or to fold.
+    fn must_join_counter(&self, node: &Node, id: EntryId) -> bool {
         #[cfg(test)]
         if Invariant::ClaimantJoinsEveryCounter.is_broken() {
             return false;
         }
-        self.claims_share_ids && counter::is_counter(node.store.entry(id).value)
+        (self.claims_share_ids || node.folding.is_syncing())
+            && counter::is_counter(node.store.entry(id).value)
     }
 
     /// Handles the local entries in a subtree that is empty on the peer. A large subtree is split instead.

@@ -111,6 +111,7 @@ impl Node {
                     continue;
                 }
                 let version = node.wire_entry_version(item);
+                node.folding.record_value(item.value.unwrap_or_default());
                 let id = node.store.set(item.key, version, item.value.unwrap_or_default());
                 node.expiry.set(id, item.ttl.map(|ttl| Lease::new(now, ttl, version)));
                 if entry.is_unacknowledged {

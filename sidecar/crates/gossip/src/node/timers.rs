@@ -65,6 +65,7 @@ impl Node {
             self.update_readiness(now);
             self.store.prune_pins();
             self.review_handover(now);
+            self.advance_folding(now);
             self.turns.expire_grants(now.monotonic, self.clock.read(now), &self.replication);
             if self.rounds.can_begin_round()
                 && let Some(connection) = self.pick_round_connection(now)
@@ -84,6 +85,7 @@ impl Node {
         if self.rounds.take_due_connection_rotation(now.monotonic, self.timings.connection_rotation_interval)
         {
             self.maybe_start_tombstone_collection(now);
+            self.maybe_start_folding(now);
             self.forget_former_peers_after_timeout(now);
             self.prune_peers(now);
             self.prune_removed_keys(now);
@@ -93,6 +95,8 @@ impl Node {
             self.rotate_connection(now, |node, peer| node.replication.has_confirmed(collection, Some(peer)));
         } else if !self.startup.is_synced() {
             self.rotate_connection(now, |node, peer| node.replication.peer_progress(peer).is_some());
+        } else if self.folding.is_syncing() {
+            self.rotate_connection(now, |node, peer| !node.folding.needs_round_with(Some(peer)));
         }
         self.raise_watermark();
         while self.outbound_addresses().count() + self.members.pending_dial_count()
@@ -158,19 +162,20 @@ impl Node {
         }
     }
 
-    /// Picks a member to dial, preferring one that is needed for tombstone collection or the initial sync.
+    /// Picks a member to dial, preferring one that is needed for tombstone collection, folding or the initial sync.
     fn pick_member_to_dial(&mut self, now: Now) -> Option<SocketAddr> {
         let connected: Vec<SocketAddr> = self.outbound_addresses().collect();
         let collection = self.tombstone_collector.collection();
         let starting = !self.startup.is_synced();
         let random_offset = self.rng.usize(..);
-        let needed = (collection.is_some() || starting).then(|| {
+        let needed = (collection.is_some() || starting || self.folding.is_syncing()).then(|| {
             self.members.start_dial(now.monotonic, random_offset, !starting, |address, member| {
                 let boot_id = member.and_then(|member| member.boot_id);
                 let blocks_collection =
                     collection.is_some_and(|collection| !self.replication.has_confirmed(collection, boot_id));
                 let needs_initial_sync = starting && !member.is_some_and(|member| member.is_in_initial_sync);
-                (blocks_collection || needs_initial_sync) && !connected.contains(&address)
+                (blocks_collection || needs_initial_sync || self.folding.needs_round_with(boot_id))
+                    && !connected.contains(&address)
             })
         });
         needed.flatten().or_else(|| {

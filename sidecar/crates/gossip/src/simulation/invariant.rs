@@ -27,6 +27,8 @@ pub(crate) enum Invariant {
     ClaimantJoinsEveryCounter,
     /// A node keeps the share IDs that it has used since the claimant's round began.
     GiverKeepsIdInUse,
+    /// Sealed shares are folded only after rounds with every member.
+    FoldWaitsForMembers,
     /// A turn also asks the peers that hold a grant for its keys, or whose release is missing.
     RivalsAreAsked,
     /// A node asks every peer again when the possible owners change.

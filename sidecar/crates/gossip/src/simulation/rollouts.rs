@@ -9,14 +9,11 @@ use super::{
     oracle::running_nodes,
     seeds,
 };
-use crate::{Node, Readiness, WriteCondition, parse_integer};
+use crate::{Node, Readiness, WriteCondition, counter, parse_integer};
 
 const COUNTERS: Range<u8> = 0..4;
 const DELETED: &[u8] = b"deleted";
 const EXPIRED: &[u8] = b"expired";
-
-const SHARE_BYTES: usize = 32;
-const TRAILER_BYTES: usize = 33;
 
 const PUSH_FRAME_KIND: u8 = 11;
 
@@ -95,6 +92,116 @@ fn handover_includes_increments_that_pushes_missed() {
     for invariant in [Invariant::ClaimantJoinsEveryCounter, Invariant::GiverKeepsIdInUse] {
         assert!(!invariant.run_while_broken(|| (0..20).all(hands_over_busy_counter)), "{invariant:?}");
     }
+}
+
+#[test]
+fn share_count_follows_running_pods_after_crashes() {
+    for size in [1, 3, 12] {
+        let mut group = Group::start(1, size);
+        for _ in 0..2 {
+            group.crash_repeatedly();
+            group.serve_after_hours(0);
+            group.serve_after_hours(25);
+            group.assert_exact();
+            let shares = group.max_share_count();
+            assert!(shares <= size + 2, "{shares} shares in {size} pods");
+        }
+    }
+}
+
+#[test]
+fn fold_waits_for_member_that_is_cut_off_for_days() {
+    assert_eq!(lost_in_partition(72, true), 0);
+    assert!(Invariant::FoldWaitsForMembers.run_while_broken(|| lost_in_partition(72, true)) > 0);
+}
+
+#[test]
+fn unlisted_pod_has_a_day_to_return_and_never_counts_twice() {
+    assert_eq!(lost_in_partition(23, false), 0);
+    assert_eq!(lost_in_partition(25, false), 1);
+}
+
+#[test]
+fn old_release_postpones_folding() {
+    let mut group = Group::start(1, 2);
+    group.runs_old_release = true;
+    group.crash_repeatedly();
+    let shares = group.max_share_count();
+    [0, 25].into_iter().for_each(|hours| group.serve_after_hours(hours));
+    assert!(group.max_share_count() >= shares);
+}
+
+#[test]
+fn folded_counter_keeps_written_number_and_ttl() {
+    let mut group = Group::start(1, 2);
+    group.world.with_node(0, |node, now| {
+        node.put_with_ttl(now, &[0], b"500", WriteCondition::Always, Some(20 * MINUTE)).unwrap()
+    });
+    group.totals[0] = 500;
+    group.heal();
+    group.crash_repeatedly();
+    [0, 25].into_iter().for_each(|hours| group.serve_after_hours(hours));
+    group.assert_exact();
+    assert!(group.max_share_count() <= 4);
+    group.world.run(10 * MINUTE);
+    group.totals[0] = 0;
+    group.assert_exact();
+}
+
+/// Days pass within seconds here, so only the rounds with the members keep the folds safe.
+#[test]
+fn counters_stay_exact_under_faults_while_shares_are_folded() {
+    for seed in seeds().step_by(5) {
+        println!("KV_SEED={seed}");
+        let size = 2 + seed as usize % 3;
+        let mut group = Group::start(seed, size);
+        group.crash_repeatedly();
+        group.world.network.loss_permille = 10;
+        group.world.network.duplicate_permille = 20;
+        group.world.network.reorder_permille = 20;
+        group.world.network.dropped_frame_kind = seed.is_multiple_of(2).then_some(PUSH_FRAME_KIND);
+        let mut peak_share_count = 0;
+        while group.max_share_count() >= peak_share_count {
+            assert!(group.world.now < 180 * MINUTE, "nothing was folded");
+            peak_share_count = group.max_share_count();
+            let host = group.random_member();
+            match group.world.rng.u32(..12) {
+                0 => isolate(&mut group.world, host),
+                1 => group.crash(host),
+                2 => {
+                    let disk = group.stop(host);
+                    group.start_process(host, Some(&disk));
+                }
+                3..6 => group.world.network.blocked_links.clear(),
+                _ => group.skip_hours(25),
+            }
+            group.serve_clients(3 * SECOND);
+        }
+        group.serve_clients(SECOND);
+        group.assert_exact();
+    }
+}
+
+/// Returns how much a counter lacks after a pod that missed the seal has added 1 to it, and returned.
+fn lost_in_partition(hours: i64, stays_listed: bool) -> i64 {
+    let mut group = Group::start(1, 3);
+    group.crash_repeatedly();
+    isolate(&mut group.world, 2);
+    group.world.with_node(2, |node, now| node.increment(now, &[0], 1).unwrap());
+    group.totals[0] += 1;
+    if !stays_listed {
+        group.members.remove(&2);
+        group.publish_members();
+    }
+    for hours in [0, hours] {
+        group.increment(1, 0);
+        group.skip_hours(hours);
+        group.world.run(5 * MINUTE);
+    }
+    group.members.insert(2);
+    group.publish_members();
+    group.heal();
+    group.totals[0] - total(node(&group.world, 2), 0)
 }
 
 /// Returns whether a pod has all increments of one that retires while both keep adding to a counter.
@@ -229,6 +336,32 @@ impl Group {
         self.publish_members();
     }
 
+    /// Leaves more shares in every counter than the group tolerates.
+    fn crash_repeatedly(&mut self) {
+        for _ in 0..3 * self.members.len() + 3 {
+            self.increment_all(0);
+            self.crash(0);
+        }
+    }
+
+    /// Restarts a process without a handover, once its increments have arrived.
+    fn crash(&mut self, host: usize) {
+        self.heal();
+        let disk = self.stop(host);
+        self.start_process(host, (self.members.len() == 1).then_some(&disk));
+        self.heal();
+    }
+
+    fn skip_hours(&mut self, hours: i64) {
+        self.world.hosts.iter_mut().for_each(|host| host.clock_skew_ms += hours * 3_600_000);
+    }
+
+    /// Moves the wall clocks, and serves clients until the pods have had another chance to fold.
+    fn serve_after_hours(&mut self, hours: i64) {
+        self.skip_hours(hours);
+        (0..12).for_each(|_| self.serve_clients(MINUTE / 2));
+    }
+
     /// Cuts a pod off and unlists it, while it keeps serving and the others collect their tombstones.
     fn presume_gone(&mut self, host: usize) {
         self.heal();
@@ -332,7 +465,8 @@ impl Group {
         let has_converged = |world: &World| {
             let states = running_nodes(world).map(|(_, node)| {
                 let watermark = node.tombstone_collector.watermark();
-                (node.readiness() == Readiness::Synced, watermark, node.store.root_digest(watermark.window))
+                let is_synced = matches!(node.readiness(), Readiness::Synced | Readiness::Alone);
+                (is_synced, watermark, node.store.root_digest(watermark.window))
             });
             let states: BTreeSet<_> = states.collect();
             states.len() == 1 && states.iter().all(|(is_synced, ..)| *is_synced)
@@ -358,10 +492,7 @@ impl Group {
 
     fn max_share_count(&self) -> usize {
         let (_, node) = running_nodes(&self.world).next().unwrap();
-        let hidden_bytes = COUNTERS.map(|key| {
-            let stored = node.store.entry(node.store.find_value(&[key]).unwrap()).value;
-            stored.len() - node.get(&[key]).unwrap().bytes.len()
-        });
-        (hidden_bytes.max().unwrap() - TRAILER_BYTES) / SHARE_BYTES
+        let values = COUNTERS.map(|key| node.store.entry(node.store.find_value(&[key]).unwrap()).value);
+        values.map(counter::share_count).max().unwrap()
     }
 }
