@@ -91,8 +91,10 @@ def on_imitation(options: argparse.Namespace, workloads: Workloads) -> Iterator[
     with running_imitation() as imitation:
         bucket = imitation.add_bucket("abroad", "eu-central-1")
         new_session = functools.partial(imitation.start_session, bucket)
-        for identity in ["pod-identity", "irsa"]:
-            with running_pod(options.sidecar, new_session, identity, bucket.endpoint, imitation.bucket.region) as pod:
+        for identity in ["pod-identity", "irsa", "default-chain"]:
+            # Without `asPod`, the sidecar does not follow a bucket to its region.
+            region = bucket.region if identity == "default-chain" else imitation.bucket.region
+            with running_pod(options.sidecar, new_session, identity, bucket.endpoint, region) as pod:
                 for sdk in options.sdk if identity == "pod-identity" else []:
                     yield workloads.compare("imitation", sdk, pod, unsupported=("presigned-post", "copy-parts"))
                 passed = keeps_permission_after_renewal(imitation, pod)

@@ -111,12 +111,12 @@ def key_variables(bucket: Bucket) -> dict[str, str]:
     return {"AWS_ACCESS_KEY_ID": bucket.access_key, "AWS_SECRET_ACCESS_KEY": bucket.secret_key, **token}
 
 
-def site_for(endpoint: str, region: str) -> dict[str, Any]:
+def site_for(endpoint: str, region: str, as_pod: bool) -> dict[str, Any]:
     url = urllib.parse.urlsplit(endpoint)
     port = url.port or (443 if url.scheme == "https" else 80)
     is_address = re.fullmatch(r"[\d.]+", url.hostname or "")
     backend = {"addresses": [f"{url.hostname}:{port}"]} if is_address else {"dns": {"host": url.hostname, "port": port}}
-    signing = {"region": region, "asPod": True, "unsignedPayload": url.scheme == "http"}
+    signing = {"region": region, "asPod": as_pod, "unsignedPayload": url.scheme == "http"}
     site = {"name": "main", "backends": [backend], "host": url.netloc, "awsSigv4": signing}
     return site | ({"tls": {}} if url.scheme == "https" else {})
 
@@ -134,13 +134,12 @@ def running_pod(program: str, new_session: NewSession, identity: str, endpoint: 
             "revalidateAfter": "1h",
             "immutable": ["*.parquet"],
         }
-        config: dict[str, Any] = {
-            "http": [{"name": "s3", "port": port, "sites": [site_for(endpoint, region)], "cache": cache}]
-        }
+        site = site_for(endpoint, region, as_pod=identity != "default-chain")
+        config: dict[str, Any] = {"http": [{"name": "s3", "port": port, "sites": [site], "cache": cache}]}
         environment = base_environment() | {"AWS_ENDPOINT_URL_STS": issuer.url}
         if identity == "irsa":
             environment.update(AWS_ROLE_ARN=ROLE, AWS_WEB_IDENTITY_TOKEN_FILE=token)
-        elif identity == "pod-identity":
+        elif identity in ("pod-identity", "default-chain"):
             environment.update(
                 AWS_CONTAINER_CREDENTIALS_FULL_URI=issuer.url, AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=token
             )

@@ -20,6 +20,11 @@ impl Principal {
         Self::from_parts(["role", sts_url, role, session_policy])
     }
 
+    /// Stands for the unnamed role whose sessions one provider returns.
+    pub(super) fn for_provider(id: u128, account: &str) -> Self {
+        Self::from_parts(["provider", &id.to_string(), account, ""])
+    }
+
     fn from_parts(parts: [&str; 4]) -> Self {
         let mut hasher = Context::new(&SHA256);
         for part in parts {

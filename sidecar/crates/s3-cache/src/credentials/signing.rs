@@ -2,13 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
+use aws_credential_types::{
+    Credentials,
+    provider::{self, ProvideCredentials, SharedCredentialsProvider, future},
+};
 use aws_sdk_s3::config::Region;
 use crds::config::AwsSigv4;
 use sidecar_base::problem::Problem;
 
 use super::{
-    CredentialsEndpoint, EnvironmentCredentials, RefreshingCredentials,
+    CredentialsEndpoint, EnvironmentCredentials, Principal, RefreshingCredentials,
     http::{self, TrustRoots},
     keys::FileCredentials,
     pod,
@@ -35,7 +38,11 @@ impl SigningCredentials {
             SharedCredentialsProvider::new(FileCredentials::new(keys)?)
         } else if !settings.as_pod {
             let http = http::proxy_aware_client(TrustRoots::SystemAndBundle(None));
-            SharedCredentialsProvider::new(EnvironmentCredentials::new(Region::new(region.clone()), http))
+            SharedCredentialsProvider::new(DefaultChainSessions {
+                chain: EnvironmentCredentials::new(Region::new(region.clone()), http),
+                endpoint: Arc::clone(endpoint),
+                id: fastrand::u128(..),
+            })
         } else if let Some(provider) = pod::provider_from_environment(region) {
             provider
         } else {
@@ -68,5 +75,39 @@ impl SigningCredentials {
             Self::Own(credentials) => Some(Arc::clone(credentials)),
             Self::Served(endpoint) => endpoint.source(),
         }
+    }
+}
+
+/// Gives the sessions of the SDK's default chain a [`Principal`] that outlasts their renewal.
+#[derive(Debug)]
+struct DefaultChainSessions {
+    chain: EnvironmentCredentials,
+    endpoint: Arc<CredentialsEndpoint>,
+    /// The chain does not name its role, so this random value keeps other sidecars from sharing the principal.
+    id: u128,
+}
+
+impl DefaultChainSessions {
+    async fn credentials(&self) -> provider::Result {
+        let mut credentials = self.chain.provide_credentials().await?;
+        let served = self.endpoint.source().and_then(|source| source.current());
+        // An edit of `awsCredentials` can change the role of a running pod.
+        if let Some(served) = served.filter(|served| served.access_key_id() == credentials.access_key_id()) {
+            credentials.set_property(Principal::for_credentials(&served));
+        } else if credentials.session_token().is_some() {
+            let account = credentials.account_id().map_or("", |account| account.as_str());
+            let principal = Principal::for_provider(self.id, account);
+            credentials.set_property(principal);
+        }
+        Ok(credentials)
+    }
+}
+
+impl ProvideCredentials for DefaultChainSessions {
+    fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
+    where
+        Self: 'a,
+    {
+        future::ProvideCredentials::new(self.credentials())
     }
 }
