@@ -2,6 +2,9 @@
 //!
 //! EKS's webhook may run before or after this one, and may never see the sidecar. Each pass therefore derives
 //! the variables again from those that the containers have of their own.
+//!
+//! The webhook cannot read the sources of `envFrom`, so it lets the kubelet choose. Of several `env` entries with one
+//! name, the kubelet takes the last, but skips optional references to keys that do not exist.
 
 use std::path::Path;
 
@@ -31,6 +34,11 @@ const ROLE_VARIABLES: [&str; 2] = ["AWS_ROLE_ARN", aws::URL_ENV_VAR];
 const TOKEN_FILE_VARIABLES: [&str; 2] = ["AWS_WEB_IDENTITY_TOKEN_FILE", aws::AUTHORIZATION_ENV_VAR];
 const STS_VARIABLES: [&str; 2] = ["AWS_ROLE_SESSION_NAME", "AWS_ENDPOINT_URL_STS"];
 
+/// Starts the names under which the sidecar gets the keys in an application's `envFrom`.
+const IMPORTED_KEY_PREFIX: &str = "SIDECAR_APP_";
+/// object_store and rclone follow the endpoint, but need these for one with `http://`.
+const PLAIN_HTTP_VARIABLES: [&str; 2] = ["AWS_ALLOW_HTTP", "RCLONE_S3_USE_PRESIGNED_REQUEST"];
+
 /// SDKs send no request without a key. The sidecar replaces their signatures.
 const PLACEHOLDER_KEY: &str = "signed-by-sidecar";
 
@@ -45,11 +53,12 @@ pub(super) fn configure(
     };
     let pod = patch::apply(original, patch);
     let (Some(sidecar), applications) = split_containers(&PodView::new(&pod)) else { return decision };
-    let signer = applications.iter().find(|container| {
-        s3.credentials_secret.is_none()
-            && container.role().is_some()
-            && container.find_obstacle(s3, None).is_none()
-    });
+    let signer = applications
+        .iter()
+        .filter(|container| s3.credentials_secret.is_none() && container.may_have_identity())
+        .filter(|container| container.find_obstacle(s3, None).is_none())
+        // A container that names the listener itself cannot be made to bypass it.
+        .min_by_key(|container| (container.role().is_none(), container.find(&ENDPOINT_VARIABLES).is_none()));
     for container in &applications {
         let variables = match container.find_obstacle(s3, signer) {
             Some(obstacle) => {
@@ -82,7 +91,7 @@ pub(crate) fn account_needing_role(pod_spec: &Value, spec: &SidecarPolicySpec) -
     let is_member = s3.cache.iter().flat_map(|cache| &cache.group).any(|group| !group.readers.is_empty());
     let (_, mut clients) = split_containers(&pod);
     clients.retain(|container| container.find_obstacle(s3, None).is_none());
-    let lacks_role = !clients.is_empty() && clients.iter().all(|container| container.role().is_none());
+    let lacks_role = !clients.is_empty() && !clients.iter().any(Container::may_have_identity);
     (lacks_role && !is_member).then(|| pod.service_account().to_owned())
 }
 
@@ -157,8 +166,36 @@ impl<'a> Container<'a> {
         self.find(&[&KEY_VARIABLES[..], &PROFILE_VARIABLES, &["AWS_SHARED_CREDENTIALS_FILE"]].concat())
     }
 
+    fn may_have_identity(&self) -> bool {
+        self.role().is_some() || !self.imported_keys().is_empty()
+    }
+
+    /// Returns the entries that give the sidecar any keys in this container's `envFrom`, which SDKs prefer to a role.
+    /// A container that names the listener itself may have placeholders there.
+    fn imported_keys(&self) -> Vec<Value> {
+        if self.find(&ENDPOINT_VARIABLES).is_some() {
+            return Vec::new();
+        }
+        let names = KEY_VARIABLES.into_iter().chain(["AWS_SESSION_TOKEN"]);
+        names.flat_map(|name| self.import(name, &format!("{IMPORTED_KEY_PREFIX}{name}"))).collect()
+    }
+
+    /// Returns entries that set `target` to the value that `envFrom` gives the variable `name`, if it gives one.
+    fn import(&self, name: &str, target: &str) -> Vec<Value> {
+        let entry = |source: &Value| {
+            let prefix = source["prefix"].as_str().unwrap_or_default();
+            let key = name.strip_prefix(prefix).filter(|key| !key.is_empty())?;
+            let (kind, object) = match source["secretRef"]["name"].as_str() {
+                Some(secret) => ("secretKeyRef", secret),
+                None => ("configMapKeyRef", source["configMapRef"]["name"].as_str()?),
+            };
+            Some(json!({"name": target, "valueFrom": {kind: {"name": object, "key": key, "optional": true}}}))
+        };
+        self.json["envFrom"].as_array().into_iter().flatten().filter_map(entry).collect()
+    }
+
     /// Returns the reason why the listener could break the container's calls, or send them to another store or
-    /// with other rights. `signer` is the container whose role the sidecar takes.
+    /// with other rights. `signer` is the container whose identity the sidecar takes.
     fn find_obstacle(&self, s3: &S3Spec, signer: Option<&Self>) -> Option<String> {
         if self.starts_before_sidecar {
             return Some("it starts before the sidecar".to_owned());
@@ -168,8 +205,10 @@ impl<'a> Container<'a> {
             return (text(endpoint).trim_end_matches('/') != url)
                 .then(|| format!("it sets {}", name(endpoint)));
         }
-        if may_set_via_env_from(self.json, &ENDPOINT_VARIABLES) {
-            return Some(format!("envFrom may set an endpoint; set {ENDPOINT_VARIABLE}={url}"));
+        if signer.is_some_and(|signer| signer.imported_keys() != self.imported_keys()) {
+            return Some(format!(
+                "envFrom may give the containers different keys; set {ENDPOINT_VARIABLE}={url}"
+            ));
         }
         let mut direct_hosts = self.find(&["no_proxy", "NO_PROXY"]).map_or("", text).split(',');
         if let Some(proxy) = self.find(&PROXY_VARIABLES)
@@ -184,9 +223,9 @@ impl<'a> Container<'a> {
     }
 
     fn client_variables(&self, s3: &S3Spec) -> Vec<Value> {
-        // The object_store crate follows the endpoint, but rejects `http://` by default.
-        let mut variables =
-            vec![variable(ENDPOINT_VARIABLE, &endpoint_url()), variable("AWS_ALLOW_HTTP", "true")];
+        let mut variables = vec![variable(ENDPOINT_VARIABLE, &endpoint_url())];
+        variables.extend(ENDPOINT_VARIABLES.iter().rev().flat_map(|own| self.import(own, ENDPOINT_VARIABLE)));
+        variables.extend(PLAIN_HTTP_VARIABLES.map(|name| variable(name, "true")));
         if may_set_via_env_from(self.json, &[KEY_VARIABLES, REGION_VARIABLES].concat()) {
             return variables;
         }
@@ -203,7 +242,7 @@ impl<'a> Container<'a> {
         variables
     }
 
-    /// Gives this container the variables and token mounts with which `source` assumes its role.
+    /// Gives this container the variables and token mounts from which `source` gets its credentials.
     fn copy_identity(&self, source: &Self) -> Vec<PatchOperation> {
         let mount_path = |mount: &'a Value| Path::new(mount["mountPath"].as_str().unwrap_or_default());
         let mut mounts = Vec::new();
@@ -221,8 +260,8 @@ impl<'a> Container<'a> {
         mounts.dedup();
         let names =
             [ROLE_VARIABLES, TOKEN_FILE_VARIABLES, STS_VARIABLES, REGION_VARIABLES].into_iter().flatten();
-        let mut patch =
-            self.set_added_variables(names.filter_map(|name| source.find(&[name])).cloned().collect());
+        let variables = names.filter_map(|name| source.find(&[name])).cloned().chain(source.imported_keys());
+        let mut patch = self.set_added_variables(variables.collect());
         patch.extend(patch::append_to_container_list(&self.path, self.json, "volumeMounts", mounts));
         patch
     }
@@ -231,8 +270,9 @@ impl<'a> Container<'a> {
     fn set_added_variables(&self, mut variables: Vec<Value>) -> Vec<PatchOperation> {
         variables.retain(|variable| self.find(&[name(variable)]).is_none());
         if !variables.is_empty() {
-            let names = variables.iter().map(name).collect::<Vec<_>>().join(",");
-            variables.push(variable(ADDED_VARIABLE, &names));
+            let mut names: Vec<_> = variables.iter().map(name).collect();
+            names.dedup();
+            variables.push(variable(ADDED_VARIABLE, &names.join(",")));
         }
         if self.added_variables.is_empty() {
             return patch::append_to_container_list(&self.path, self.json, "env", variables);

@@ -31,6 +31,13 @@ const ROLE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns `None` if the environment names no identity, or only the sidecar's own endpoint.
 pub(super) fn provider_from_environment(default_region: &str) -> Option<SharedCredentialsProvider> {
     let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+    // The injector passes on the keys in an application's `envFrom` under names that other listeners ignore.
+    if let Some(key) = variable("SIDECAR_APP_AWS_ACCESS_KEY_ID")
+        && let Some(secret) = variable("SIDECAR_APP_AWS_SECRET_ACCESS_KEY")
+    {
+        let token = variable("SIDECAR_APP_AWS_SESSION_TOKEN");
+        return Some(SharedCredentialsProvider::new(Credentials::new(key, secret, token, None, "sidecar")));
+    }
     if variable("AWS_ACCESS_KEY_ID").is_some() {
         return Some(SharedCredentialsProvider::new(EnvironmentVariableCredentialsProvider::new()));
     }
