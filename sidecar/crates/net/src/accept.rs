@@ -239,9 +239,10 @@ impl Acceptor {
 /// The listener cannot tell its clients apart, so a remote one gets its larger buffer only after the handshake.
 fn register_tcp(stream: std_net::TcpStream) -> io::Result<AsyncTcpStream> {
     let stream = AsyncTcpStream::from_std(stream)?;
-    let is_remote = || stream.peer_addr().is_ok_and(|peer| is_other_host(peer.ip()));
-    if BUDGET.initial_size() < MAX_INITIAL_SIZE && is_remote() {
-        stream.start_with_receive_buffer(BUDGET.remote_initial_size());
+    let local_size = BUDGET.initial_size();
+    if local_size < MAX_INITIAL_SIZE {
+        let is_remote = stream.peer_addr().is_ok_and(|peer| is_other_host(peer.ip()));
+        stream.start_with_receive_buffer(if is_remote { BUDGET.remote_initial_size() } else { local_size });
     }
     Ok(stream)
 }

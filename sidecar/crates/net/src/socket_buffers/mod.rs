@@ -116,13 +116,15 @@ impl SocketBuffers {
         Ok(count)
     }
 
-    /// Lets a new connection have a receive buffer of `size` bytes, which may exceed the initial size.
+    /// Gives a new connection a receive buffer of `size` bytes, which may exceed the initial size.
     pub(crate) fn start_with_size(self: &Arc<Self>, socket: &Arc<TcpStream>, size: usize) {
         if size > self.grown.budget.initial_size() {
             self.resize(socket, &self.received, |sized, now, _| {
                 sized.receive = Some(ReceiveBuffer::with_size(socket, self.grown.budget, size, now)?);
                 Ok(0)
             });
+        } else if size < MAX_INITIAL_SIZE {
+            receive::lock_initial_size(socket);
         }
     }
 

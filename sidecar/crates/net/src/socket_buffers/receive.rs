@@ -78,6 +78,14 @@ pub(crate) fn set_initial_receive_buffer(socket: impl AsFd, size: usize) {
     }
 }
 
+/// Keeps a small buffer at its size after the handshake. Autotuning would grow it to megabytes as soon as one window
+/// has been read, which is before a [`ReceiveBuffer`] takes over.
+pub(super) fn lock_initial_size(socket: &TcpStream) {
+    if let Err(error) = options::set_autotuning(socket, SocketBuffer::Receive, false) {
+        tracing::debug!(%error, "failed to lock the initial receive buffer; leaving it to the kernel");
+    }
+}
+
 /// Returns the size with which a shared tunnel connects. Its streams' windows limit what it receives, so it may keep
 /// a default that the node has raised. The kernel takes a round trip to triple a smaller window.
 pub(crate) fn tunnel_initial_size(budget: &'static Budget) -> usize {

@@ -9,6 +9,7 @@ use rustix::{io::ioctl_fionread, net::sockopt::socket_recv_buffer_size};
 
 use super::*;
 use crate::{
+    buffer::SMALL_BUFFER_SIZE,
     memory::{Budget, IDLE_PERIOD, MAX_INITIAL_SIZE, MIN_INITIAL_SIZE},
     options,
 };
@@ -140,6 +141,25 @@ fn new_remote_buffer_is_charged_once_its_reader_falls_behind() {
     }
     sweep_later(&GROWN, MemoryLevel::Normal);
     assert_eq!(BUDGET.reserved(), MAX_INITIAL_SIZE - MIN_INITIAL_SIZE);
+}
+
+#[test]
+fn small_buffer_grows_only_with_a_reservation() {
+    static BUDGET: Budget = Budget::new(128 * MIB);
+    static GROWN: GrownSockets = GrownSockets::new(&BUDGET);
+    for open in [300, 600, 6000] {
+        let _idle = BUDGET.count_open(open);
+        let initial_size = BUDGET.initial_size();
+        let pair = Pair::new(&GROWN, initial_size);
+        pair.buffers.start_with_size(&pair.socket, initial_size);
+        let mut bytes = [0; SMALL_BUFFER_SIZE];
+        for read in 0..3 {
+            pair.fill();
+            pair.buffers.read(&pair.socket, bytes.len(), || (&*pair.socket).read(&mut bytes)).unwrap();
+            let unreserved = pair.size() - BUDGET.reserved();
+            assert_eq!(unreserved, initial_size, "{open} open, read {read}");
+        }
+    }
 }
 
 #[test]
