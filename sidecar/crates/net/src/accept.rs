@@ -26,7 +26,7 @@ use super::{
     AsyncTcpStream, HopChain, Socket, Stream, Worker, Workers,
     handover::SocketHandle,
     hop_chain::ConnectionSource,
-    local_address::is_other_host,
+    local_address::is_remote_client,
     memory::{self, AcceptPacer, BUDGET, GUARANTEED_CONCURRENCY, MAX_INITIAL_SIZE, MemoryLevel},
     socket_buffers::set_initial_receive_buffer,
     tls::TlsServer,
@@ -241,7 +241,8 @@ fn register_tcp(stream: std_net::TcpStream) -> io::Result<AsyncTcpStream> {
     let stream = AsyncTcpStream::from_std(stream)?;
     let local_size = BUDGET.initial_size();
     if local_size < MAX_INITIAL_SIZE {
-        let is_remote = stream.peer_addr().is_ok_and(|peer| is_other_host(peer.ip()));
+        let addresses = stream.peer_addr().ok().zip(stream.local_addr().ok());
+        let is_remote = addresses.is_some_and(|(client, local)| is_remote_client(client.ip(), local.ip()));
         stream.start_with_receive_buffer(if is_remote { BUDGET.remote_initial_size() } else { local_size });
     }
     Ok(stream)

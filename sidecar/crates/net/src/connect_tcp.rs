@@ -1,11 +1,10 @@
 //! Opens one TCP connection.
 
 use std::{
-    cell::Cell,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crds::{mesh::kernel::SocketPriority, units::Address};
@@ -14,14 +13,13 @@ use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use super::{
     AsyncTcpStream, HopChain, Keepalive,
     hop_chain::ConnectionSource,
-    local_address::{is_other_host, source_address_for},
-    memory::BUDGET,
+    local_address::{cached_source_address_for, is_remote_target},
+    memory::{BUDGET, MAX_INITIAL_SIZE},
     socket_buffers::{limit_initial_receive_buffer, tunnel_initial_size},
 };
 
 /// The kernel rules reset a connection as a caller if its ports collide with a real connection to that caller.
 const MAX_COLLISION_RETRIES: usize = 2;
-const ROUTE_CACHE_LIFETIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Default)]
 pub struct TcpOptions<'a> {
@@ -51,13 +49,7 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
     let kind = Type::STREAM.nonblocking();
     let socket = Socket::new(Domain::for_address(ip), kind, Some(Protocol::TCP))?;
     socket.set_tcp_nodelay(true)?;
-    let buffer_size = if options.as_caller.is_some() || !is_other_host(ip.ip()) {
-        BUDGET.initial_size()
-    } else if options.is_shared_tunnel {
-        tunnel_initial_size(&BUDGET)
-    } else {
-        BUDGET.remote_initial_size()
-    };
+    let buffer_size = initial_buffer_size(ip.ip(), options);
     limit_initial_receive_buffer(&socket, buffer_size);
     if options.delays_ack {
         socket.set_tcp_quickack(false)?;
@@ -69,7 +61,7 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
             // The kernel rules swap the two addresses.
             socket.set_priority(SocketPriority::AsCaller as u32)?;
             // Binding reserves a port for all destinations, so leave the choice to the route where it is right.
-            if cached_source_address_for((caller, ip.port()).into()) != Some(ip.ip()) {
+            if cached_source_address_for(caller) != Some(ip.ip()) {
                 socket.bind(&SocketAddr::new(ip.ip(), 0).into())?;
             }
             SocketAddr::new(caller, ip.port())
@@ -102,14 +94,16 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
     Ok(connected)
 }
 
-/// Remembers the latest route, because a lookup takes a socket and five system calls.
-fn cached_source_address_for(target: SocketAddr) -> Option<IpAddr> {
-    thread_local! {
-        static LATEST: Cell<Option<(SocketAddr, IpAddr, Instant)>> = const { Cell::new(None) };
-    }
-    match LATEST.get() {
-        Some((cached, source, at)) if cached == target && at.elapsed() < ROUTE_CACHE_LIFETIME => Some(source),
-        _ => source_address_for(target).inspect(|source| LATEST.set(Some((target, *source, Instant::now())))),
+fn initial_buffer_size(target: IpAddr, options: TcpOptions<'_>) -> usize {
+    let local_size = BUDGET.initial_size();
+    // Saves the route lookup while every socket gets the same size.
+    let may_get_more = local_size < MAX_INITIAL_SIZE || options.is_shared_tunnel;
+    if !may_get_more || options.as_caller.is_some() || !is_remote_target(target) {
+        local_size
+    } else if options.is_shared_tunnel {
+        tunnel_initial_size(&BUDGET)
+    } else {
+        BUDGET.remote_initial_size()
     }
 }
 

@@ -1,9 +1,11 @@
 //! Discovers the local addresses of this machine or pod. No packets are sent.
 
 use std::{
+    cell::RefCell,
+    collections::HashMap,
     env,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
-    sync::LazyLock,
+    time::{Duration, Instant},
 };
 
 /// Addresses for finding the default route. They are reserved for documentation, so no more specific route
@@ -12,6 +14,8 @@ const DEFAULT_ROUTE_PROBE_ADDRESSES: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 9),
 ];
+const ROUTE_CACHE_LIFETIME: Duration = Duration::from_secs(1);
+const MAX_CACHED_ROUTES: usize = 256;
 
 /// Returns the source address of the default route, or `None` if there is no such route.
 pub fn primary_address() -> Option<IpAddr> {
@@ -26,11 +30,17 @@ pub fn pod_ip() -> Option<IpAddr> {
     env::var("POD_IP").ok()?.parse().ok()
 }
 
-/// Returns `true` unless `address` is a loopback address or the pod's IP.
-pub(crate) fn is_other_host(address: IpAddr) -> bool {
-    static POD_IP: LazyLock<Option<IpAddr>> = LazyLock::new(pod_ip);
-    let address = address.to_canonical();
-    !address.is_loopback() && Some(address) != *POD_IP
+/// Returns `true` if a connection to `target` would leave this machine or pod.
+pub(crate) fn is_remote_target(target: IpAddr) -> bool {
+    let target = target.to_canonical();
+    !target.is_loopback() && cached_source_address_for(target) != Some(target)
+}
+
+/// Returns `true` if a connection that was accepted on `local` came from another machine or pod. Clients are too many
+/// to look up their routes.
+pub(crate) fn is_remote_client(client: IpAddr, local: IpAddr) -> bool {
+    let (client, local) = (client.to_canonical(), local.to_canonical());
+    !client.is_loopback() && !local.is_loopback() && client != local
 }
 
 /// Returns the address that binds to all interfaces: `::`, or `0.0.0.0` if the kernel has no IPv6 support.
@@ -48,8 +58,26 @@ pub fn is_local_address(address: IpAddr) -> bool {
         || source_address_for((address, DEFAULT_ROUTE_PROBE_ADDRESSES[0].port()).into()) == Some(address)
 }
 
+/// Like [`source_address_for`], but remembers recent routes, because a lookup takes a socket and five system calls.
+pub(crate) fn cached_source_address_for(target: IpAddr) -> Option<IpAddr> {
+    thread_local! {
+        static ROUTES: RefCell<HashMap<IpAddr, (IpAddr, Instant)>> = RefCell::default();
+    }
+    ROUTES.with_borrow_mut(|routes| {
+        if let Some((source, _)) = routes.get(&target).filter(|(_, at)| at.elapsed() < ROUTE_CACHE_LIFETIME) {
+            return Some(*source);
+        }
+        if routes.len() >= MAX_CACHED_ROUTES {
+            routes.clear();
+        }
+        let source = source_address_for((target, DEFAULT_ROUTE_PROBE_ADDRESSES[0].port()).into())?;
+        routes.insert(target, (source, Instant::now()));
+        Some(source)
+    })
+}
+
 /// Returns the source address that the kernel picks for packets to `target`.
-pub(crate) fn source_address_for(target: SocketAddr) -> Option<IpAddr> {
+fn source_address_for(target: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
@@ -60,6 +88,18 @@ pub(crate) fn source_address_for(target: SocketAddr) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn peer_on_any_own_address_is_not_remote() {
+        let own = primary_address().expect("this test needs a machine with a network");
+        let [loopback, other] = ["::ffff:127.0.0.1", "198.51.100.7"].map(|address| address.parse().unwrap());
+        for _ in 0..2 {
+            assert_eq!([own, loopback, other].map(is_remote_target), [false, false, true]);
+        }
+        for (client, local, is_remote) in [(own, own, false), (own, loopback, false), (other, own, true)] {
+            assert_eq!(is_remote_client(client, local), is_remote, "{client} to {local}");
+        }
+    }
 
     #[test]
     fn detects_local_addresses() {
