@@ -23,10 +23,7 @@ impl<'a> TurnGuard<'a> {
         keys: &[Vec<u8>],
         collects_increments: bool,
     ) -> Option<Self> {
-        let turn = local.node().begin_turn(local.now(), keys);
-        if collects_increments {
-            local.node().collect_increments(turn);
-        }
+        let turn = local.node().begin_turn(local.now(), keys, collects_increments);
         let guard = Self { local, turn };
         let deadline = Instant::now() + TURN_TIMEOUT;
         while Instant::now() < deadline {

@@ -66,7 +66,8 @@ pub(super) struct OwnTurn {
     /// The peers that grants have named, which must be asked too.
     pub(super) rivals: BTreeSet<u64>,
     pub(super) asks_everyone: bool,
-    /// The version of each key when the turn was granted. Newer ones are its writes.
+    caller_count: usize,
+    /// The version of each key when the turn was first granted. Newer ones are its writes.
     pub(super) versions_read: Vec<(u64, Version)>,
 }
 
@@ -86,12 +87,34 @@ struct Silence {
 }
 
 impl TurnTable {
-    pub(super) fn begin(&mut self, now: Duration, turn: Turn, key_hashes: Vec<u64>) {
+    pub(super) fn begin(&mut self, now: Duration, turn: Turn, key_hashes: Vec<u64>, asks_everyone: bool) {
         self.claims.extend(key_hashes.iter().map(|hash| (*hash, turn.0)));
-        self.own.insert(turn.0, OwnTurn { key_hashes, started_at: now, ..OwnTurn::default() });
+        self.own.insert(
+            turn.0,
+            OwnTurn { key_hashes, started_at: now, asks_everyone, caller_count: 1, ..OwnTurn::default() },
+        );
     }
 
+    /// Adds a caller to the latest turn with these keys. A turn that is old or has been granted takes no more, so
+    /// that it ends and the peers get theirs.
+    pub(super) fn share(&mut self, now: Duration, key_hashes: &[u64]) -> Option<Turn> {
+        let (_, turn) = *self.claims.range(..=(*key_hashes.first()?, Timestamp::MAX)).next_back()?;
+        let own = self.own.get_mut(&turn).filter(|own| {
+            own.key_hashes == key_hashes
+                && own.versions_read.is_empty()
+                && now < own.started_at + TURN_REQUEST_INTERVAL
+        })?;
+        own.caller_count += 1;
+        Some(Turn(turn))
+    }
+
+    /// Removes a caller from a turn, and returns the turn if that was the last.
     pub(super) fn end(&mut self, turn: Turn) -> Option<OwnTurn> {
+        let own = self.own.get_mut(&turn.0)?;
+        own.caller_count -= 1;
+        if own.caller_count > 0 {
+            return None;
+        }
         let own = self.own.remove(&turn.0)?;
         for hash in &own.key_hashes {
             self.claims.remove(&(*hash, turn.0));

@@ -29,22 +29,21 @@ struct Peer {
 }
 
 impl Node {
-    /// Starts waiting for a turn with the first [`MAX_TURN_KEYS`] of `keys`.
-    pub fn begin_turn(&mut self, now: Now, keys: &[impl AsRef<[u8]>]) -> Turn {
+    /// Starts waiting for a turn with the first [`MAX_TURN_KEYS`] of `keys`. Callers that wait for the same keys
+    /// may share one, which each of them must advance and end. With `collects_increments`, a turn with a counter
+    /// asks every peer, because increments bypass the owner.
+    pub fn begin_turn(&mut self, now: Now, keys: &[impl AsRef<[u8]>], collects_increments: bool) -> Turn {
         let hashes = keys.iter().take(MAX_TURN_KEYS).map(|key| self.store.digester().hash(key.as_ref()));
-        let hashes = hashes.collect();
+        let hashes: Vec<u64> = hashes.collect();
+        let mut values = keys.iter().filter_map(|key| self.store.find_value(key.as_ref()));
+        let asks_everyone =
+            collects_increments && values.any(|id| counter::is_counter(self.store.entry(id).value));
+        if !asks_everyone && let Some(turn) = self.turns.share(now.monotonic, &hashes) {
+            return turn;
+        }
         let turn = Turn(self.clock.next_timestamp(now));
-        self.turns.begin(now.monotonic, turn, hashes);
+        self.turns.begin(now.monotonic, turn, hashes, asks_everyone);
         turn
-    }
-
-    /// Makes a turn ask every peer if one of its keys is a counter, because increments bypass the owner.
-    pub fn collect_increments(&mut self, turn: Turn) {
-        let hashes = self.turns.own.get(&turn.0).into_iter().flat_map(|own| &own.key_hashes);
-        let has_counter = hashes
-            .flat_map(|hash| self.entries_with_hash(*hash))
-            .any(|id| counter::is_counter(self.store.entry(id).value));
-        self.turns.own.entry(turn.0).and_modify(|own| own.asks_everyone = has_counter);
     }
 
     /// Returns `true` if no reachable peer has a turn with one of the keys, and this node has the writes of their
@@ -70,7 +69,7 @@ impl Node {
         for peer in self.peers_to_ask(&self.turns.own[&turn.0], &peers) {
             is_granted &= self.ask_for_turn(now, turn, peer, peers[&peer].heard_at);
         }
-        if is_granted {
+        if is_granted && self.turns.own[&turn.0].versions_read.is_empty() {
             let versions = self.key_versions(turn);
             self.turns.own.entry(turn.0).and_modify(|own| own.versions_read = versions);
         }

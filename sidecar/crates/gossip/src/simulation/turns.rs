@@ -117,14 +117,16 @@ impl Clients {
     fn run(&mut self, world: &mut World, steps: usize) {
         for _ in 0..steps {
             let host = world.rng.usize(..world.hosts.len());
-            if self.pending.len() < 6
+            if self.pending.len() < 9
                 && self.drained_host != Some(host)
                 && node(world, host).can_answer_for(KEY)
             {
                 let first = world.rng.u8(..7);
                 let keys: Vec<_> = (first..=first + world.rng.u8(..2)).map(|key| [key]).collect();
-                let turn = world.with_node(host, |node, now| node.begin_turn(now, &keys)).unwrap();
-                self.pending.push((host, turn, keys));
+                for _ in 0..world.rng.u8(1..=2) {
+                    let turn = world.with_node(host, |node, now| node.begin_turn(now, &keys, false)).unwrap();
+                    self.pending.push((host, turn, keys.clone()));
+                }
             }
             self.step(world);
         }
@@ -140,7 +142,9 @@ impl Clients {
 
     fn step(&mut self, world: &mut World) {
         self.pending.retain(|(host, turn, keys)| {
-            let is_granted = world.with_node(*host, |node, now| node.advance_turn(now, *turn)).unwrap();
+            // Frames can arrive between the callers that share a turn.
+            let is_granted = world.rng.u8(..4) > 0
+                && world.with_node(*host, |node, now| node.advance_turn(now, *turn)).unwrap();
             for key in keys.iter().filter(|_| is_granted) {
                 let count = &mut self.counts[usize::from(key[0])];
                 let stored =
@@ -188,6 +192,17 @@ fn frames_per_turn_do_not_depend_on_group_size() {
         println!("{size} nodes that race for one key: {contended} frames per turn");
         assert!(contended < 12.0);
     }
+}
+
+#[test]
+fn callers_that_wait_for_one_key_share_a_turn() {
+    let mut world = start_agreeing_group(1, 5);
+    world.network.dropped_frame_kind = Some(PUSH_FRAME_KIND);
+    world.network.sent_turn_frames = 0;
+    race(&mut world, &[0; 30]);
+    assert_eq!(world.network.sent_turn_frames, 3);
+    race(&mut world, &[1]);
+    assert_eq!(node(&world, 1).get(KEY).unwrap().bytes, b"31");
 }
 
 #[test]
@@ -278,7 +293,7 @@ fn turn_brings_all_increments_and_large_values() {
     }
     // Without pushes, only the turn can deliver them in time.
     world.network.dropped_frame_kind = Some(PUSH_FRAME_KIND);
-    let turn = world.with_node(0, |node, now| node.begin_turn(now, &keys)).unwrap();
+    let turn = world.with_node(0, |node, now| node.begin_turn(now, &keys, false)).unwrap();
     finish(&mut world, vec![(0, turn)]);
     assert_eq!(node(&world, 0).get(KEY).unwrap().bytes, b"4");
     assert!(keys.iter().all(|key| node(&world, 0).get(key).is_some()));
@@ -291,8 +306,7 @@ fn turn_collects_increments_that_owner_lacks() {
     for host in 0..5 {
         world.with_node(host, |node, now| node.increment(now, KEY, 1).unwrap());
     }
-    let turn = begin(&mut world, 0);
-    world.with_node(0, |node, _| node.collect_increments(turn));
+    let turn = world.with_node(0, |node, now| node.begin_turn(now, &[KEY], true)).unwrap();
     finish(&mut world, vec![(0, turn)]);
     assert_eq!(node(&world, 0).get(KEY).unwrap().bytes, b"6");
 }
@@ -311,7 +325,7 @@ fn start_agreeing_group(seed: u64, size: usize) -> World {
 }
 
 fn begin(world: &mut World, host: usize) -> Turn {
-    world.with_node(host, |node, now| node.begin_turn(now, &[KEY])).unwrap()
+    world.with_node(host, |node, now| node.begin_turn(now, &[KEY], false)).unwrap()
 }
 
 /// Lets each of `hosts` add one to the number, and returns how long that took.
