@@ -38,9 +38,9 @@ async fn idle_prefix_watch_survives_unrelated_writes() {
     let start = store.request("GET /changes?prefix=config/", "", "").await.json()["revision"].clone();
     let handle = store.service.store().unwrap();
     let write = async |count: u32| {
-        for number in 0..count {
-            handle.put(&format!("session/{number}"), vec![1]).await.unwrap().unwrap();
-        }
+        // One at a time, each write would wait for two threads to be scheduled while the poll's time runs out.
+        let put = async |number| handle.put(&format!("session/{number}"), vec![1]).await.unwrap().unwrap();
+        futures::future::join_all((0..count).map(put)).await;
     };
     // Write to other keys before the first poll, during it, and between polls.
     write(10_000).await;
