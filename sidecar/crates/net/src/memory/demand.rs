@@ -108,7 +108,8 @@ impl DemandMeter {
     /// Each step of a distant peer's window costs a round trip, so it takes a single one while the budget is lightly used.
     ///
     /// A nearby peer, such as the application, can fill thousands of windows faster than memory can be measured. If
-    /// idle windows already overcommit it, a message therefore earns that peer much less than a long transfer.
+    /// idle windows already overcommit it, a message therefore earns that peer much less than a long transfer. The same
+    /// holds for its first bytes while the budget is in demand, because they say nothing about the reader's speed.
     pub(crate) fn sample_window(
         &mut self,
         now: Instant,
@@ -118,6 +119,7 @@ impl DemandMeter {
         budget: &Budget,
     ) -> Demand {
         let demand = self.sample(now, total, round_trip);
+        let since_pause = total - self.total_at_pause;
         if !is_nearby(round_trip) {
             let min_needed = if demand.needed < default_size / 8 { 0 } else { default_size };
             let path_size = if demand.needed >= default_size && budget.is_lightly_used() {
@@ -126,8 +128,10 @@ impl DemandMeter {
                 0
             };
             Demand { needed: demand.needed.max(min_needed), preferred: demand.preferred.max(path_size) }
-        } else if budget.is_overcommitted() {
-            let earned = (total - self.total_at_pause) / NEARBY_BYTES_PER_GROWTH;
+        } else if budget.is_overcommitted()
+            || since_pause < ABSORBED_BYTES as u64 && !budget.is_lightly_used()
+        {
+            let earned = since_pause / NEARBY_BYTES_PER_GROWTH;
             demand.map(|size| size.min(earned as usize))
         } else {
             demand
@@ -169,7 +173,7 @@ pub(crate) fn is_nearby(round_trip: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Reservation;
+    use crate::memory::{MIN_INITIAL_SIZE, Reservation};
 
     fn budget_with_idle_holder(overcommits: bool) -> (&'static Budget, Reservation) {
         let budget = &*Box::leak(Box::new(Budget::new(128 << 20)));
@@ -198,6 +202,23 @@ mod tests {
             }
             assert_eq!(largest as u64 > MESSAGE / 16, grows, "{round_trip:?} {largest}");
         }
+    }
+
+    #[test]
+    fn nearby_broadcast_leaves_most_of_the_budget() {
+        let (budget, _idle) = budget_with_idle_holder(false);
+        let now = Instant::now();
+        let receive = |bytes| {
+            let demand =
+                DemandMeter::new(now, 0).sample_window(now, bytes, Duration::from_micros(30), 0, budget);
+            let mut reservation = budget.reservation();
+            reservation.set(reservation.allowance(demand, MIN_INITIAL_SIZE) - MIN_INITIAL_SIZE);
+            reservation
+        };
+        let mut random = fastrand::Rng::with_seed(1);
+        let held: Vec<_> = (0..2400).map(|_| receive(random.u64(8192..ABSORBED_BYTES as u64))).collect();
+        assert!(held[0].bytes() > 0 && budget.reserved() < budget.capacity() / 3, "{budget:?}");
+        assert!(receive(4 << 20).bytes() >= MAX_PREFERRED_SIZE);
     }
 
     #[test]
