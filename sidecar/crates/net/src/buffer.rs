@@ -92,6 +92,14 @@ impl Buffer {
         &mut self.bytes[self.end..]
     }
 
+    /// Like [`Self::spare_mut`], but returns at most `max_bytes`.
+    #[inline]
+    pub fn spare_up_to(&mut self, max_bytes: usize) -> &mut [u8] {
+        let spare = self.spare_mut();
+        let len = spare.len().min(max_bytes);
+        &mut spare[..len]
+    }
+
     /// Marks `count` bytes of the spare capacity as filled.
     pub fn mark_filled(&mut self, count: usize) {
         self.end = (self.end + count).min(self.bytes.len());

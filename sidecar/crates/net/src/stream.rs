@@ -263,12 +263,12 @@ impl Socket {
         }
     }
 
-    /// Call this before reading from `source` what is to be written here. While a shared tunnel is the bottleneck of
-    /// many connections, each would otherwise hold a full copy buffer on top of its full socket.
-    pub fn poll_send_turn(&self, context: &Context<'_>, source: &AsyncTcpStream) -> Poll<()> {
+    /// Returns how many bytes to read from `source` for this socket. While a shared tunnel is the bottleneck of many
+    /// connections, each would otherwise hold a full copy buffer on top of its full socket.
+    pub fn poll_send_turn(&self, context: &Context<'_>, source: &AsyncTcpStream) -> Poll<usize> {
         match self.carrier() {
             Carrier::SharedTunnel(stream) => stream.poll_send_turn(context, || source.unread_bytes()),
-            Carrier::Tcp(_) | Carrier::Unix(_) => Poll::Ready(()),
+            Carrier::Tcp(_) | Carrier::Unix(_) => Poll::Ready(usize::MAX),
         }
     }
 

@@ -152,6 +152,17 @@ impl BufferedStream {
         size: usize,
         limit: usize,
     ) -> Poll<io::Result<usize>> {
+        self.poll_fill_at_most(context, size, limit, usize::MAX)
+    }
+
+    /// Like [`Self::poll_fill`], but takes at most `max_bytes` from a plain TCP socket.
+    pub(crate) fn poll_fill_at_most(
+        &mut self,
+        context: &mut Context<'_>,
+        size: usize,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Poll<io::Result<usize>> {
         if let Some(input) = &mut self.input
             && !input.ensure_spare(limit)
         {
@@ -160,8 +171,9 @@ impl BufferedStream {
         let Self { transport, input, .. } = self;
         let polled = match transport.as_tcp() {
             // Acquire a buffer only if the socket is readable.
-            Some(socket) => socket
-                .poll_read_into(context, || input.get_or_insert_with(|| Buffer::acquire(size)).spare_mut()),
+            Some(socket) => socket.poll_read_into(context, || {
+                input.get_or_insert_with(|| Buffer::acquire(size)).spare_up_to(max_bytes)
+            }),
             None => {
                 let mut spare = ReadBuf::new(input.get_or_insert_with(|| Buffer::acquire(size)).spare_mut());
                 let polled = Pin::new(transport).poll_read(context, &mut spare);

@@ -110,13 +110,13 @@ impl Transport {
     }
 
     /// Like [`sidecar_net::Socket::poll_send_turn`], but also for an HTTP/2 stream.
-    pub(super) fn poll_send_turn(&self, context: &Context<'_>, source: &AsyncTcpStream) -> Poll<()> {
+    pub(super) fn poll_send_turn(&self, context: &Context<'_>, source: &AsyncTcpStream) -> Poll<usize> {
         match (self.http2_stream(), self.socket()) {
             (Some((session, stream)), _) => {
                 session.borrow_mut().poll_send_turn(stream, context, || source.unread_bytes())
             }
             (None, Some(stream)) => stream.socket().poll_send_turn(context, source),
-            (None, None) => Poll::Ready(()),
+            (None, None) => Poll::Ready(usize::MAX),
         }
     }
 

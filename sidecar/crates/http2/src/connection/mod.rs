@@ -1854,42 +1854,39 @@ impl Connection {
         self.send_data(id, data, false)
     }
 
-    /// Returns `false` if many streams wait to send, and this one has to wait behind them for an
-    /// [`Event::SendCapacity`]. The caller can then leave its `available` bytes where they are until then.
-    pub fn take_send_turn(&mut self, id: StreamId, available: impl FnOnce() -> usize) -> bool {
-        if self.send_flow.queue.len() < MIN_LONG_SEND_QUEUE {
-            return true;
+    /// Returns how many of its `available` bytes the caller should read for this stream now, or `None` if it has to
+    /// wait for an [`Event::SendCapacity`]. Among many streams, bytes that cannot be sent yet stay where they are,
+    /// instead of taking a buffer each.
+    pub fn take_send_turn(&mut self, id: StreamId, available: impl FnOnce() -> usize) -> Option<usize> {
+        if self.streams.len() < MIN_LONG_SEND_QUEUE {
+            return Some(usize::MAX);
         }
+        let capacity = self.send_capacity();
+        let is_queue_long = self.send_flow.queue.len() >= MIN_LONG_SEND_QUEUE;
         let Some(stream) = self.streams.get(id).filter(|stream| !stream.is_reset && !stream.send_ended)
         else {
-            return true;
+            return Some(usize::MAX);
         };
-        if stream.send_state == SendState::Idle && stream.send_window > 0 {
-            let available = available();
-            if available > MAX_PRIORITIZED_STREAM_BYTES {
-                let frame_len = available.min(MAX_PAYLOAD_LEN).min(stream.send_window as usize);
-                stream.send_state = SendState::WaitingForCapacity(frame_len as u32);
-                self.send_flow.queue.push_back(id);
-            }
-        }
-        !matches!(stream.send_state, SendState::WaitingForCapacity(_))
-    }
-
-    /// Like [`Self::take_send_turn`], for a stream that has used up its own window while many are open.
-    pub fn take_send_window(&mut self, id: StreamId, available: impl FnOnce() -> usize) -> bool {
-        let is_crowded = self.streams.len() >= MIN_LONG_SEND_QUEUE;
-        let Some(stream) = self.streams.get(id).filter(|stream| !stream.is_reset && !stream.send_ended)
-        else {
-            return true;
-        };
-        if is_crowded
-            && stream.send_state == SendState::Idle
-            && stream.send_window <= 0
-            && available() > MAX_PRIORITIZED_STREAM_BYTES
+        let window = stream.send_window.max(0) as usize;
+        if stream.send_state == SendState::Idle
+            && (window == 0 || is_queue_long)
+            && let available = available()
+            && available > MAX_PRIORITIZED_STREAM_BYTES
         {
-            stream.send_state = SendState::StreamWindowExhausted;
+            stream.send_state = if window == 0 {
+                SendState::StreamWindowExhausted
+            } else {
+                self.send_flow.queue.push_back(id);
+                SendState::WaitingForCapacity(available.min(MAX_PAYLOAD_LEN).min(window) as u32)
+            };
         }
-        !matches!(stream.send_state, SendState::StreamWindowExhausted | SendState::WaitingForCapacity(_))
+        match stream.send_state {
+            SendState::StreamWindowExhausted | SendState::WaitingForCapacity(_) => None,
+            // The caller still has to read in order to notice the end of its source.
+            _ if window == 0 => Some(usize::MAX),
+            SendState::CapacityReserved(_) if is_queue_long && capacity > 0 => Some(window.min(capacity)),
+            _ => Some(window),
+        }
     }
 
     /// Returns `true` if only unwritten output keeps the stream from sending, and not flow control.

@@ -155,7 +155,7 @@ fn large_message_takes_its_turn_before_it_is_read() {
         for stream in others {
             assert_eq!(harness.connection.send_data(*stream, &[0], false), 0);
         }
-        assert_eq!(harness.connection.take_send_turn(*last, || available), may_send);
+        assert_eq!(harness.connection.take_send_turn(*last, || available).is_some(), may_send);
         harness.connection.set_max_queued_data(1 << 16);
         let mut is_woken = false;
         let on_event = |_: &mut Connection, event: Event<'_>| {
@@ -163,7 +163,32 @@ fn large_message_takes_its_turn_before_it_is_read() {
         };
         harness.feed_with(&[], on_event).unwrap();
         assert_eq!(is_woken, !may_send);
-        assert!(harness.connection.take_send_turn(*last, || available));
+        assert!(harness.connection.take_send_turn(*last, || available).is_some());
+    }
+}
+
+#[test]
+fn read_before_long_queue_fits_the_output() {
+    let mut harness = Harness::server();
+    let streams = open_streams(&mut harness, (0..40).map(|index| 2 * index + 1));
+    harness.connection.set_max_queued_data(0);
+    for stream in &streams {
+        assert_eq!(harness.connection.send_data(*stream, &[0; 16_000], false), 0);
+    }
+    harness.connection.set_max_queued_data(8000);
+    harness.feed(&[]).unwrap();
+    let count = harness.connection.take_send_turn(streams[0], || 64_000).unwrap();
+    assert_eq!(harness.connection.send_data(streams[0], &vec![0; count], false), count);
+}
+
+#[test]
+fn read_among_many_streams_fits_the_window() {
+    for (open, max_bytes) in [(4, usize::MAX), (40, 700)] {
+        let mut harness = Harness::server();
+        let stream = open_streams(&mut harness, (0..open).map(|index| 2 * index + 1))[0];
+        harness.feed(&value(WINDOW_RETURN, 1, u32::MAX)).unwrap();
+        harness.feed(&value(WINDOW_UPDATE, 1, 700)).unwrap();
+        assert_eq!(harness.connection.take_send_turn(stream, || 64_000), Some(max_bytes));
     }
 }
 
@@ -173,10 +198,10 @@ fn large_message_waits_for_its_window_before_it_is_read() {
         let mut harness = Harness::server();
         let stream = open_streams(&mut harness, (0..open).map(|index| 2 * index + 1))[0];
         harness.feed(&value(WINDOW_RETURN, 1, u32::MAX)).unwrap();
-        assert_eq!(harness.connection.take_send_window(stream, || available), may_send);
+        assert_eq!(harness.connection.take_send_turn(stream, || available).is_some(), may_send);
         let events = harness.feed(&value(WINDOW_UPDATE, 1, 1000)).unwrap();
         assert_eq!(events.len(), usize::from(!may_send), "only a waiting stream should be woken");
-        assert!(harness.connection.take_send_window(stream, || available));
+        assert!(harness.connection.take_send_turn(stream, || available).is_some());
     }
 }
 

@@ -63,6 +63,8 @@ pub(super) struct Flow {
     allows_eof_without_data: bool,
     /// Whether the source's first message says that it wants no reply.
     declines_reply: bool,
+    /// Whether the source's data stays in its socket because the sink cannot send it yet.
+    is_source_held_back: bool,
     close_mode: CloseMode,
     stall_guard: StallGuard,
     /// Scans copied bytes for the PostgreSQL cancel key. It does not see spliced bytes.
@@ -128,6 +130,7 @@ impl Flow {
             needs_flush: false,
             allows_eof_without_data: true,
             declines_reply: false,
+            is_source_held_back: false,
             close_mode: CloseMode::HalfClose,
             stall_guard: StallGuard::default(),
             cancel_key_observer: None,
@@ -209,7 +212,7 @@ impl Flow {
         sink: &mut Stream,
     ) -> Poll<Result<(), FlowError>> {
         let admitted = match (self.poll_forward(context, source, sink), &self.pending) {
-            (Poll::Pending, PendingData::Empty) => {
+            (Poll::Pending, PendingData::Empty) if !self.is_source_held_back => {
                 self.stall_guard.admit_backlog(self.bytes_read, Some(sink))
             }
             (Poll::Pending, _) => self.stall_guard.admit_stall(self.bytes_read),
@@ -365,18 +368,18 @@ impl Flow {
         if self.sasl_mechanism_filter.is_some() {
             return self.poll_read_sasl_mechanisms(context, source);
         }
-        let urgent = match source.as_tcp() {
+        let (max_bytes, urgent) = match source.as_tcp() {
             // Wait for readiness first, so that an idle socket holds no buffer.
             Some(source) => {
                 ready!(source.poll_read_ready(context))?;
-                ready!(sink.socket().poll_send_turn(context, source));
-                urgent::is_next_byte_urgent(source)?
+                let turn = sink.socket().poll_send_turn(context, source);
+                self.is_source_held_back = turn.is_pending();
+                (ready!(turn), urgent::is_next_byte_urgent(source)?)
             }
-            None => false,
+            None => (usize::MAX, false),
         };
         let mut buffer = self.take_buffer();
-        let spare = buffer.spare_mut();
-        let mut read_buf = ReadBuf::new(if urgent { &mut spare[..1] } else { spare });
+        let mut read_buf = ReadBuf::new(buffer.spare_up_to(if urgent { 1 } else { max_bytes }));
         ready!(poll_read(source, context, &mut read_buf))?;
         let count = read_buf.filled().len();
         if urgent && let Some(source) = source.as_tcp() {

@@ -334,17 +334,19 @@ impl Http2Session {
         Poll::Ready(Ok(count))
     }
 
-    /// Waits while the connection is crowded, if the caller has many bytes `available` to write.
+    /// Waits while the connection is crowded, if the caller has many bytes `available` to write. Returns how many to
+    /// read.
     pub(crate) fn poll_send_turn(
         &mut self,
         stream: StreamId,
         context: &Context<'_>,
-        available: impl Fn() -> usize,
-    ) -> Poll<()> {
-        let may_send = self.connection.take_send_window(stream, &available)
-            && self.connection.take_send_turn(stream, &available);
-        if may_send || self.stream_error(stream).is_some() {
-            return Poll::Ready(());
+        available: impl FnOnce() -> usize,
+    ) -> Poll<usize> {
+        if let Some(max_bytes) = self.connection.take_send_turn(stream, available) {
+            return Poll::Ready(max_bytes);
+        }
+        if self.stream_error(stream).is_some() {
+            return Poll::Ready(usize::MAX);
         }
         self.register_waker(stream.slot(), context);
         Poll::Pending

@@ -423,19 +423,19 @@ impl BodyPump {
                 ready!(self.poll_splice(context, source, sink))?;
                 continue;
             }
-            if let Some(source) = source.transport.as_tcp() {
-                self.is_source_held_back = sink.transport.poll_send_turn(context, source).is_pending();
-                if self.is_source_held_back {
-                    return Poll::Pending;
-                }
-            }
+            let turn = match source.transport.as_tcp() {
+                Some(source) => sink.transport.poll_send_turn(context, source),
+                None => Poll::Ready(usize::MAX),
+            };
+            self.is_source_held_back = turn.is_pending();
+            let max_bytes = ready!(turn);
             // A large buffer saves no system calls between two HTTP/2 streams.
             let size = if !self.source_and_sink_are_http2 && self.is_large_body() {
                 bulk_buffer_size()
             } else {
                 SMALL_BUFFER_SIZE
             };
-            match ready!(source.poll_fill(context, size, size)) {
+            match ready!(source.poll_fill_at_most(context, size, size, max_bytes)) {
                 Ok(0) => self.handle_eof(source)?,
                 Ok(_) => {}
                 Err(error)

@@ -143,15 +143,18 @@ impl TunnelStream {
         Poll::Ready(Ok(written))
     }
 
-    /// Waits while the tunnel is crowded, if the caller has many bytes `available` to write.
+    /// Waits while the tunnel is crowded, if the caller has many bytes `available` to write. Returns how many to read.
     pub(crate) fn poll_send_turn(
         &self,
         context: &Context<'_>,
         available: impl FnOnce() -> usize,
-    ) -> Poll<()> {
+    ) -> Poll<usize> {
         let session = &mut *self.tunnel.session.lock();
-        if session.stream(self.id).reset.is_some() || session.http2.take_send_turn(self.id, available) {
-            return Poll::Ready(());
+        if session.stream(self.id).reset.is_some() {
+            return Poll::Ready(usize::MAX);
+        }
+        if let Some(max_bytes) = session.http2.take_send_turn(self.id, available) {
+            return Poll::Ready(max_bytes);
         }
         session.stream(self.id).writer = Some(context.waker().clone());
         Poll::Pending
