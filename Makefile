@@ -320,6 +320,7 @@ test-versions: test-images ## Test older sidecars, an upgrade and a rollback wit
 		OLDER_SIDECARS=$$previous/fe2a9d1/sidecar:$$previous/e50d4669/sidecar:$$previous/32fdf83f/sidecar \
 		$(CARGO) test --workspace --lib sidecars_load_every_accepted_policy
 	OLD_SIDECAR=$$(e2e/previous/build)/32fdf83f/sidecar $(REDIS_PYTHON) e2e/tests/redis_clients/check.py $(DEBUG)/sidecar upgrade
+	OLD_SIDECAR=$$(e2e/previous/build)/c1ee8cce/sidecar $(REDIS_PYTHON) e2e/tests/redis_clients/check.py $(DEBUG)/sidecar rollout
 	TESTS=versions e2e/run
 
 .PHONY: lint
@@ -431,7 +432,7 @@ bench-kv: ## Benchmark the key-value store: compared with Valkey and Redis, and 
 bench-redis: ## Benchmark the store's Redis port: CPU next to Valkey, acknowledged writes, conditional commands, and ten minutes of expiring keys
 	hack/install-packages iproute2:ss
 	$(CARGO) build --release --workspace --no-default-features --bin sidecar
-	$(REDIS_PYTHON) e2e/tests/redis_clients/measure.py $(dir $(DEBUG))release/sidecar cpu latency conditional churn
+	$(REDIS_PYTHON) e2e/tests/redis_clients/measure.py $(dir $(DEBUG))release/sidecar cpu latency conditional hot_key full_cache churn
 
 .PHONY: bench-cache
 bench-cache: ## Benchmark the S3 cache on disk and in a bucket, next to nginx and direct access

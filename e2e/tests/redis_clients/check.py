@@ -186,14 +186,25 @@ def rollout(stack: ExitStack, sidecar: str) -> None:
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
     stores = prepare_group(stack, 3)
     for store in stores:
-        store.flags.append(f"--snapshot={tempfile.mkdtemp(dir=directory)}")
+        (directory / str(store.port)).mkdir()
+        store.flags.append(f"--snapshot={directory}/{store.port}")
         store.start(old_sidecar)
     for store in stores:
         wait_until(store.client.scan)
     stores[0].client.set("kept", "old", ex=3600)
+    for store in stores:
+        store.client.incr("views")
+    wait_until(stores[0].has, "views", b"3")
     address = f"--address=127.0.0.1:{stores[0].http_port}"
     (directory / "export").write_text(output(old_sidecar, "kv", "export", address))
     pool = stack.enter_context(ThreadPoolExecutor(3))
+
+    # A store without peers has only what the old release has saved.
+    stores[0].stop()
+    restored = Store(stack, f"--snapshot={shutil.copytree(directory / str(stores[0].port), directory / 'copy')}")
+    restored.start(sidecar)
+    wait_until(restored.has, "kept", b"old")
+    assert restored.client.incr("views") == 4 and restored.client.ttl("kept") > 3000
 
     for count, upgraded in enumerate(stores, 1):
         upgraded.stop()
@@ -211,9 +222,9 @@ def rollout(stack: ExitStack, sidecar: str) -> None:
         for store in stores:
             wait_until(store.has, "count", b"%d" % (3 * count))
     assert all(store.client.hlen(b"hash\xff") == 3 and store.has("kept", b"old") for store in stores)
-    stores[0].client.delete("kept")
+    stores[0].client.delete("kept", "views")
     output(sidecar, "kv", "import", address, directory / "export")
-    assert stores[0].client.ttl("kept") > 3000
+    assert stores[0].client.mget("kept", "views") == [b"old", b"3"] and stores[0].client.ttl("kept") > 3000
 
 
 TESTS = {test.__name__: test for test in (comparison, libraries, races, recipes, rollout, stalled_peer, upgrade)}

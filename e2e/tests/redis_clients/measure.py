@@ -1,15 +1,19 @@
-"""Measures a release build through its Redis port: measure.py SIDECAR cpu|latency|conditional|churn..."""
+"""Measures a release build's Redis port: measure.py SIDECAR cpu|latency|conditional|hot_key|full_cache|churn..."""
 
 import csv
 import re
 import sys
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
+import redis
 from servers import Server, output, start_group, start_valkey, tool
+
+DEFAULT_MEMORY_LIMIT_KIB = 128 * 1024
 
 
 def benchmark(server: Server, options: str) -> str:
@@ -69,6 +73,41 @@ def conditional(stack: ExitStack, sidecar: str) -> None:
         print(f"{name}: {latencies}, {messages:.1f} messages, {cost:.0f} µs of CPU")
 
 
+def hot_key(stack: ExitStack, sidecar: str) -> None:
+    """Lets the clients of five stores run a rate limiter's script on one key."""
+    stores = start_group(stack, sidecar, 5)
+    pool = stack.enter_context(ThreadPoolExecutor(len(stores)))
+    count = 960
+    for clients in (1, 32):
+        options = f"-c {clients} -n {count} EVAL return(redis.call('incr',KEYS[1])) 1 rate:{clients}"
+        start = time.monotonic()
+        reports = list(pool.map(benchmark, stores, [options] * len(stores)))
+        rate = count * len(stores) / (time.monotonic() - start)
+        p99 = max(float(row["p99_latency_ms"]) for report in reports for row in csv.DictReader(report.splitlines()))
+        print(f"{clients} clients per store: {rate:.0f} commands per second, p99 {p99} ms")
+        assert stores[0].client.getdel(f"rate:{clients}") == b"%d" % (count * len(stores))
+
+
+def full_cache(stack: ExitStack, sidecar: str) -> None:
+    """Logs users in while ten times the store's default size passes through a cache."""
+    stores = start_group(stack, sidecar, 3, "--redis-cache-database=1")
+    caches = [redis.Redis("127.0.0.1", store.port, db=1, socket_timeout=30) for store in stores]
+    session = b"s" * 300
+    logins = [f"login/{number}" for number in range(1024)]
+    for number, login in enumerate(logins):
+        pipeline = caches[number % 3].pipeline(transaction=False)
+        for page in range(32):
+            pipeline.set(f"page/{number}/{page}", bytes(20 * 1024), ex=3600)
+        pipeline.execute()
+        assert stores[number % 3].client.set(login, session, nx=True, ex=3600)
+        assert stores[(number + 1) % 3].client.get(login) == session
+    for store in stores:
+        assert store.client.exists(*logins) == len(logins)
+        (peak_kib,) = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{store.process.pid}/status").read_text())
+        print(f"peak memory: {int(peak_kib) // 1024} MiB")
+        assert int(peak_kib) < DEFAULT_MEMORY_LIMIT_KIB
+
+
 def churn(stack: ExitStack, sidecar: str) -> None:
     """Writes 2,000 new keys a second with a 10 s TTL, for ten minutes."""
     stores = start_group(stack, sidecar, 3)
@@ -87,8 +126,7 @@ def churn(stack: ExitStack, sidecar: str) -> None:
     assert max(peaks[5:]) < 1.2 * max(peaks[:5]), "memory keeps growing"
 
 
+MEASUREMENTS = {function.__name__: function for function in (cpu, latency, conditional, hot_key, full_cache, churn)}
 for measurement in sys.argv[2:]:
     with ExitStack() as processes:
-        {"cpu": cpu, "latency": latency, "conditional": conditional, "churn": churn}[measurement](
-            processes, sys.argv[1]
-        )
+        MEASUREMENTS[measurement](processes, sys.argv[1])
