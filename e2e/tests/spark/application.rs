@@ -35,6 +35,7 @@ async fn run_scenario(
 #[tokio::test]
 async fn example_survives_server_and_sidecar_kills() -> Result<()> {
     run_scenario("spark-example", &[], async |ns, spark| {
+        spark.prevent_server_restarts().await?;
         let stop_file = "/tmp/stop";
         let mut application = SparkApplication::from_example(ns, "wordcount", 2)?;
         // The job keeps reading and writing until this file exists, and then runs one more round.
@@ -45,7 +46,11 @@ async fn example_survives_server_and_sidecar_kills() -> Result<()> {
         })
         .await?;
 
-        spark.storage.kill_container("minio-1", "minio").await?;
+        let server = spark.storage.wait_for_pod_ready("minio-1").await?;
+        let id = container_status(&server, "minio").and_then(|status| status.container_id.as_deref());
+        ns.cluster
+            .run_cluster_script(&["kill-container", id.context("the server has no container")?])
+            .await?;
         for pod in application.pods().await? {
             ns.kill_container(&pod.name_any(), SIDECAR_CONTAINER).await?;
         }
@@ -55,6 +60,7 @@ async fn example_survives_server_and_sidecar_kills() -> Result<()> {
             injected_sidecar(&pod)?;
             ensure!(sidecar_restarts(&pod) > 0, "{} replaced a pod whose sidecar was killed", pod.name_any());
         }
+        spark.ensure_server_is_down("minio-1").await?;
         let results = spark.results("wordcount").await?;
         let is_correct = results.len() >= 2 && results.iter().all(|words| *words == spark.total_words);
         ensure!(is_correct, "each round should count all words: {results:?}");

@@ -1,7 +1,7 @@
 //! MinIO with sample texts, and a word count job started by `spark-submit`.
 
 use anyhow::{Context, Result, ensure};
-use e2e::Namespace;
+use e2e::{Namespace, container_status};
 use k8s_openapi::api::{batch::v1, core::v1::Pod};
 use serde_json::json;
 use testkit::{eventually, manifests::with_injection_enabled};
@@ -60,6 +60,18 @@ impl SparkFixture<'_> {
         self.storage.kubectl(&["apply", "-f", "-"], include_str!("minio.yaml")).await?.require_success()?;
         wait_for_minio(self.storage).await?;
         upload_texts(self.jobs).await.map(drop)
+    }
+
+    /// Keeps a killed server down. While one rejoins, MinIO returns wrong listings and 404s, even without a sidecar.
+    pub(crate) async fn prevent_server_restarts(&self) -> Result<()> {
+        self.storage.kubectl(&["delete", "secret/minio"], "").await?.require_success().map(drop)
+    }
+
+    pub(crate) async fn ensure_server_is_down(&self, name: &str) -> Result<()> {
+        let pod = self.storage.api::<Pod>().get(name).await?;
+        let state = container_status(&pod, "minio").and_then(|status| status.state.as_ref());
+        ensure!(state.is_none_or(|state| state.running.is_none()), "{name} is running");
+        Ok(())
     }
 
     /// Runs the job to completion.

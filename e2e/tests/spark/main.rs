@@ -31,6 +31,7 @@ async fn job_survives_server_and_executor_kills() -> Result<()> {
         SparkFixture::run(ns, async |spark| {
             let stop_file = "/tmp/stop";
             let job = WordCountJob { name: "killed", rounds: 2, stop_file: Some(stop_file) };
+            spark.prevent_server_restarts().await?;
             let disrupt = async {
                 eventually(JOB_TIMEOUT, "the first round finishes", async || {
                     Ok((!spark.results(job.name).await?.is_empty()).then_some(()))
@@ -54,6 +55,7 @@ async fn job_survives_server_and_executor_kills() -> Result<()> {
             };
             let (job_result, disrupt_result) = tokio::join!(spark.submit(&job), disrupt);
             disrupt_result.and(job_result)?;
+            spark.ensure_server_is_down("minio-1").await?;
 
             let results = spark.results(job.name).await?;
             let is_correct = results.len() >= 3 && results.iter().all(|words| *words == spark.total_words);

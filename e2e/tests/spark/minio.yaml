@@ -1,4 +1,10 @@
 # Four MinIO servers with a drive each behind Service "minio": one of them may fail, and both reads and writes go on.
+# No server starts without the Secret.
+apiVersion: v1
+kind: Secret
+metadata: {name: minio}
+stringData: {MINIO_ROOT_USER: spark-tests, MINIO_ROOT_PASSWORD: not-a-secret-at-all}
+---
 apiVersion: v1
 kind: Service
 metadata: {name: minio}
@@ -32,9 +38,8 @@ spec:
         image: minio:test
         imagePullPolicy: IfNotPresent
         args: [server, --quiet, "http://minio-{0...3}.minio-peers:9000/data"]
+        envFrom: [{secretRef: {name: minio}}]
         env:
-        - {name: MINIO_ROOT_USER, value: spark-tests}
-        - {name: MINIO_ROOT_PASSWORD, value: not-a-secret-at-all}
         - {name: MINIO_BROWSER, value: "off"}
         - {name: MINIO_UPDATE, value: "off"}
         # Else it refuses a drive that is the node's own.
