@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/feature/s3/transfermanager"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
@@ -52,10 +53,20 @@ func runWorkload(bucket, prefix, oddName string) {
 	step("put-unseekable")(w.put("stream", s3.PutObjectInput{
 		Body: io.MultiReader(load("small")), ContentLength: aws.Int64(load("small").Size()),
 	}))
+	step("put-unseekable-with-option")(w.PutObject(ctx, &s3.PutObjectInput{
+		Bucket: w.bucket, Key: w.key("unsigned-stream"),
+		Body: io.MultiReader(load("small")), ContentLength: aws.Int64(load("small").Size()),
+	}, streamUploads))
 	step("delete")(w.DeleteObjects(ctx, &s3.DeleteObjectsInput{
 		Bucket: w.bucket, Delete: &types.Delete{Objects: []types.ObjectIdentifier{{Key: w.key("changing")}}},
 	}))
 	step("get-deleted")(w.get("changing", nil))
+}
+
+// streamUploads is the option that docs/reference/s3-clients.md gives for bodies that cannot seek.
+func streamUploads(o *s3.Options) {
+	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
+	o.APIOptions = append(o.APIOptions, v4.SwapComputePayloadSHA256ForUnsignedPayloadMiddleware)
 }
 
 func (w workload) key(name string) *string { return aws.String(w.prefix + name) }

@@ -58,3 +58,46 @@ seq {OBJECT_LINES} | cmp - /tmp/copy"
     })
     .await
 }
+
+#[tokio::test]
+async fn env_from_keeps_its_endpoint_and_keys() -> Result<()> {
+    with_namespace("s3-env-from", async |ns| {
+        load_image(ns).await?;
+        let [_, service, _] = services();
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"},
+            "stringData": {"ACCESS_KEY_ID": "test", "SECRET_ACCESS_KEY": "test-password"},
+        });
+        let mut s3 = policy("s3", &[]);
+        s3["spec"] = json!({"s3": {"region": "us-east-1", "endpoint": "http://minio:9000"}});
+        ns.apply(&[service, secret, minio()]).await?;
+        ns.apply_policy(&s3).await?;
+        let own = "http://own.invalid";
+        for (name, data, expected) in [
+            ("cached", json!({"COLOR": "blue"}), "http://127.0.0.1:15469"),
+            ("general", json!({"AWS_ENDPOINT_URL": own}), own),
+            (
+                "specific",
+                json!({"AWS_ENDPOINT_URL": "http://other.invalid", "AWS_ENDPOINT_URL_S3": own}),
+                own,
+            ),
+        ] {
+            let settings =
+                json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
+            let mut pod = with_injection_enabled(shell_pod(name, "trap exit TERM; sleep 3600 & wait"));
+            pod["spec"]["containers"][0]["envFrom"] =
+                json!([{"configMapRef": {"name": name}}, {"prefix": "AWS_", "secretRef": {"name": "key"}}]);
+            ns.apply(&[settings, pod]).await?;
+            ns.wait_for_pod_ready(name).await?;
+            let actual = ns.exec(name, &["sh", "-c", "echo $AWS_ENDPOINT_URL_S3"]).await?;
+            ensure!(actual.trim() == expected, "{name} has the endpoint {actual}");
+        }
+        ns.wait_for_pod_ready("minio").await?;
+        let write = "curl -fsS -X PUT -d text $AWS_ENDPOINT_URL_S3/data/new";
+        eventually(Duration::from_secs(60), "the sidecar signs with the container's keys", async || {
+            ns.exec("cached", &["sh", "-c", write]).await.map(|_| Some(()))
+        })
+        .await
+    })
+    .await
+}
