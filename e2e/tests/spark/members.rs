@@ -14,6 +14,9 @@ use testkit::{
 use crate::job::{PASSWORD, USER, prepare_namespace, wait_for_success};
 
 pub(crate) const ORIGIN: &str = "http://minio:9000";
+const STS_RELAY: &str = "http://minio:8081";
+/// The lifetime of the sessions from [`STS_RELAY`].
+pub(crate) const SESSION_SECONDS: u64 = 30;
 /// These options reduce the CPU time of a short-lived JVM.
 pub(crate) const JAVA_OPTIONS: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
 /// MinIO derives the role from the tokens' audience.
@@ -24,9 +27,9 @@ const TEXT_COUNT: u64 = 24;
 #[tokio::test]
 async fn plugin_warms_and_purges_persistent_members() -> Result<()> {
     with_members("cache-members", async |ns| {
-        let mut reader = pod("reader", &[]);
-        reader["spec"] = pod_spec(&[shell_container("app", "exec sleep 3600")]);
-        ns.apply(&[with_injection_enabled(reader)]).await?;
+        kubectl(ns, r#"patch sidecarpolicy jobs --type=merge -p {"spec":{"awsCredentials":null}}"#).await?;
+        ns.wait_for_condition("jobs", "Ready", "True").await?;
+        ns.apply(&[with_injection_enabled(reader_with_irsa())]).await?;
         ns.wait_for_pod_ready("reader").await?;
         ensure_fails(ns, "purge jobs", &["is a member of cache group jobs"]).await?;
         ensure_fails(ns, "warm s3-cache lake/in/", &["--through"]).await?;
@@ -51,6 +54,22 @@ async fn plugin_warms_and_purges_persistent_members() -> Result<()> {
         ensure_fails(ns, "purge s3-cache", &["0 responses deleted", "s3-cache-1: not purged"]).await
     })
     .await
+}
+
+/// Returns a pod with what EKS's webhook would add, for MinIO's own STS.
+fn reader_with_irsa() -> Value {
+    let mut app = shell_container("app", "exec sleep 3600");
+    app["env"] = json!([
+        {"name": "AWS_ROLE_ARN", "value": ROLE_ARN},
+        {"name": "AWS_WEB_IDENTITY_TOKEN_FILE", "value": "/eks/token"},
+        {"name": "AWS_ENDPOINT_URL_STS", "value": ORIGIN},
+    ]);
+    app["volumeMounts"] = json!([{"name": "eks", "mountPath": "/eks"}]);
+    let token = json!({"serviceAccountToken": {"audience": "sts.amazonaws.com", "path": "token"}});
+    let mut reader = pod("reader", &[]);
+    reader["spec"] = pod_spec(&[app]);
+    reader["spec"]["volumes"] = json!([{"name": "eks", "projected": {"sources": [token]}}]);
+    reader
 }
 
 async fn ensure_fails(ns: &Namespace, command: &str, expected: &[&str]) -> Result<()> {
@@ -87,7 +106,7 @@ pub(crate) async fn with_members(
             "apiVersion": "sidecar.io/v1alpha1", "kind": "SidecarPolicy", "metadata": {"name": "jobs"},
             "spec": {
                 "s3": {"region": "us-east-1", "endpoint": ORIGIN, "cache": {"members": "s3-cache"}},
-                "awsCredentials": {"sts": ORIGIN, "roleArn": ROLE_ARN},
+                "awsCredentials": {"sts": STS_RELAY, "roleArn": ROLE_ARN},
             },
         })])
         .await?;
@@ -111,6 +130,7 @@ async fn start_origin(ns: &Namespace) -> Result<()> {
     .await?;
     let manifest = include_str!("sts-minio.yaml")
         .replace("@WORKLOAD_IMAGE@", &workload_image())
+        .replace("@SESSION_SECONDS@", &SESSION_SECONDS.to_string())
         .replace("@NAMESPACE@", &ns.name);
     ns.kubectl(&["apply", "-f", "-"], &manifest).await?.require_success()?;
     ns.wait_for_pod_ready("minio").await?;

@@ -4,7 +4,21 @@ kind: Service
 metadata: {name: minio}
 spec:
   selector: {app: minio}
-  ports: [{name: s3, port: 9000}]
+  ports: [{name: s3, port: 9000}, {name: sts, port: 8081}]
+---
+# MinIO's sessions last at least 15 minutes. This relay reports a shorter time, and logs the name of each session.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: relay}
+data:
+  sts: |
+    #!/bin/sh
+    form=$(head -c "$CONTENT_LENGTH")
+    answer=$(wget -qO- --post-data "$form" http://127.0.0.1:9000/) || exit
+    echo "$form" | grep -o 'RoleSessionName=[^&]*' >&2
+    expiry=$(date -u -d "@$(($(date +%s) + @SESSION_SECONDS@))" +%FT%TZ)
+    printf 'Content-Type: text/xml\r\n\r\n'
+    echo "$answer" | sed "s/<Expiration>[^<]*/<Expiration>$expiry/"
 ---
 apiVersion: v1
 kind: Pod
@@ -42,5 +56,9 @@ spec:
     volumeMounts: [{name: data, mountPath: /data}]
   volumes:
   - {name: data, emptyDir: {}}
-  - {name: issuer, configMap: {name: issuer}}
+  - name: issuer
+    projected:
+      sources:
+      - configMap: {name: issuer}
+      - configMap: {name: relay, items: [{key: sts, path: cgi-bin/index.cgi, mode: 0555}]}
   - {name: disks, hostPath: {path: /var/tmp/@NAMESPACE@, type: DirectoryOrCreate}}

@@ -3,13 +3,17 @@
 use anyhow::{Context, Result, ensure};
 use e2e::Namespace;
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use serde_json::json;
 use testkit::eventually;
 
 use crate::{
     JOB_TIMEOUT,
     job::wait_for_success,
-    members::{JAVA_OPTIONS, ORIGIN, group_total, replace_members, run_without_sidecar, with_members},
+    members::{
+        JAVA_OPTIONS, ORIGIN, SESSION_SECONDS, group_total, replace_members, run_without_sidecar,
+        with_members,
+    },
     spark_operator::{ROLES, SparkApplication, with_spark_operator},
 };
 
@@ -86,6 +90,10 @@ fn queries(table: &str) -> Vec<String> {
 }
 
 async fn run_application(ns: &Namespace, name: &str, statements: &[String]) -> Result<Vec<String>> {
+    // The last two queries run after the sessions of the earlier statements have expired.
+    let mut statements = statements.to_vec();
+    let pause = format!("(SELECT reflect('java.lang.Thread', 'sleep', {SESSION_SECONDS}000L))");
+    statements.insert(statements.len() - 2, pause);
     let mut application = SparkApplication::from_example(ns, name, 1)?;
     let spec = &mut application.spec;
     spec["mainClass"] = json!("Sql");
@@ -104,7 +112,13 @@ async fn run_application(ns: &Namespace, name: &str, statements: &[String]) -> R
     let env = json!(pod)["spec"]["containers"][0]["env"].to_string();
     ensure!(env.contains("AWS_ENDPOINT_URL_S3"), "the driver would call AWS: {env}");
     wait_for_success(ns, &driver).await?;
-    application.wait_for_completion().await?;
+    let sessions = ns.logs("minio", "issuer").await?;
+    for pod in application.wait_for_completion().await? {
+        let pod = pod.name_any();
+        let count = sessions.lines().filter(|line| line.ends_with(&pod)).count();
+        println!("{pod} had {count} sessions");
+        ensure!(count >= 2, "{pod} did not renew its session: {sessions}");
+    }
     Ok(result_rows(&ns.logs(&driver, "spark-kubernetes-driver").await?))
 }
 
