@@ -136,7 +136,7 @@ impl ConfError {
     pub(super) fn exit_code(&self) -> ExitCode {
         match self {
             Self::KeyNotFound(_) | Self::NothingToDelete(_) => ExitCode::from(3),
-            Self::Store(StoreClientError::Unreachable { .. }) => ExitCode::from(4),
+            Self::Store(error) => error.exit_code(),
             _ => ExitCode::FAILURE,
         }
     }

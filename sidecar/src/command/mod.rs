@@ -245,7 +245,10 @@ impl Cli {
             }
             // If stderr is closed, there is nowhere left to report the error.
             let _ = writeln!(stderr(), "{}: {}", self.program, format_error_chain(&error));
-            error.downcast_ref().map_or(ExitCode::FAILURE, conf::ConfError::exit_code)
+            match error.downcast_ref::<store_client::StoreClientError>() {
+                Some(error) => error.exit_code(),
+                None => error.downcast_ref().map_or(ExitCode::FAILURE, conf::ConfError::exit_code),
+            }
         })
     }
 }

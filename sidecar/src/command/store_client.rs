@@ -1,6 +1,6 @@
 //! A client for the key-value store's HTTP API. It opens one connection per request.
 
-use std::{io, str::FromStr, time::Duration};
+use std::{io, process::ExitCode, str::FromStr, time::Duration};
 
 use bytes::Bytes;
 use clap::Args;
@@ -53,6 +53,13 @@ pub(super) enum StoreClientError {
     InvalidResponse { address: String, cause: String },
     #[error("the store rejected the request with {status}: {text}")]
     Rejected { status: StatusCode, text: String },
+}
+
+impl StoreClientError {
+    /// Returns an exit code by which scripts and the kubectl plugin recognize an unreachable store.
+    pub(super) fn exit_code(&self) -> ExitCode {
+        if matches!(self, Self::Unreachable { .. }) { ExitCode::from(4) } else { ExitCode::FAILURE }
+    }
 }
 
 /// The result of reading a key.

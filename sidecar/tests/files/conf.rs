@@ -59,6 +59,7 @@ fn exit_codes_distinguish_missing_key_from_unreachable_store() {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
     let address = socket.local_addr().unwrap().as_socket().unwrap().to_string();
+    assert_eq!(run_with_env(&["kv", "export", "--address", &address], &[]).0, Some(4));
     let (code, _, error) = get(&address);
     assert_eq!(code, Some(4));
     assert!(
