@@ -228,10 +228,14 @@ async fn unavailable_collector_does_not_block_requests() {
     for url in [format!("http://{}/", silent.address), format!("http://{}/", refusing_address())] {
         let backend = MockBackend::named("a").await;
         let sidecar = start_sidecar(json!({"tracing": {"export": {"url": url}}}), &backend).await;
-        let mut client = sidecar.client().await;
-        for _ in 0..6_000 {
-            assert_eq!(client.get("/").await.status(), 200);
-        }
+        // These overflow the queue. On a busy machine, one client would wait for the scheduler at every hop.
+        let clients = (0..30).map(|_| async {
+            let mut client = sidecar.client().await;
+            for _ in 0..200 {
+                assert_eq!(client.get("/").await.status(), 200);
+            }
+        });
+        futures::future::join_all(clients).await;
         if url.contains(&silent.address.to_string()) {
             assert!(sidecar.metric("sidecar_trace_dropped_spans_total").unwrap() > 0.0);
         }

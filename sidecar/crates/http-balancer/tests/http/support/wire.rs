@@ -1,7 +1,7 @@
 //! A strict, minimal HTTP/1.1 message parser for tests.
 
 use tokio::{
-    io::{AsyncReadExt, BufReader},
+    io::{AsyncBufReadExt, AsyncReadExt, BufReader},
     net::tcp::OwnedReadHalf,
 };
 
@@ -46,10 +46,10 @@ pub(crate) async fn read_head(
 ) -> Result<HttpMessage, ReadMessageError> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
-        match reader.read_u8().await {
-            Ok(byte) => head.push(byte),
-            Err(_) if head.is_empty() => return Err(ReadMessageError::Closed),
-            Err(_) => return Err(ReadMessageError::Truncated),
+        match reader.read_until(b'\n', &mut head).await {
+            Ok(1..) => {}
+            _ if head.is_empty() => return Err(ReadMessageError::Closed),
+            _ => return Err(ReadMessageError::Truncated),
         }
     }
     let head = String::from_utf8_lossy(&head).into_owned();
