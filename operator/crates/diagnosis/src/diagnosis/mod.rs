@@ -54,5 +54,8 @@ pub fn diagnose(
     }
     calls::add_failed_calls(survey, edges, reported, objects.is_some(), &mut problems);
     problems.sort_by_key(|problem| (Reverse(problem.failed_calls), problem.severity));
+    if let Some(objects) = objects {
+        policies::promote_restarts(survey, objects, &mut problems);
+    }
     problems
 }

@@ -27,6 +27,16 @@ const CONDITIONS_IN_DEPENDENCY_ORDER: [&str; 4] =
 /// A pod that is created this close to an edit that it lacks was probably applied along with it.
 const SAME_RELEASE_WINDOW: SignedDuration = SignedDuration::from_secs(30);
 
+/// The problems that a sidecar can have because its pod lacks a volume or variable that an edit has added.
+const OUTDATED_POD_SYMPTOMS: [Code; 6] = [
+    Code::CacheDegraded,
+    Code::CredentialsUnavailable,
+    Code::FileOutdated,
+    Code::ListenerRejected,
+    Code::NoIdentity,
+    Code::SignatureRejected,
+];
+
 #[derive(Default)]
 pub struct PolicyState {
     /// For a ClusterSidecarPolicy, the only namespace that is diagnosed, or else empty.
@@ -64,6 +74,22 @@ pub(super) fn explains(objects: &ClusterObjects, group: &ReportedProblem<'_>) ->
         })
 }
 
+/// Moves each policy's need for a restart ahead of the first problem that the restart may solve.
+pub(super) fn promote_restarts(survey: &MeshSurvey, objects: &ClusterObjects, problems: &mut [Problem]) {
+    for policy in &objects.policies {
+        let subject = policy.subject();
+        let is_restart = |problem: &Problem| problem.code == Code::PodsOutdated && problem.is_about(&subject);
+        let Some(restart) = problems.iter().position(is_restart) else { continue };
+        let workloads = policy.workloads(survey);
+        let is_symptom = |problem: &Problem| {
+            OUTDATED_POD_SYMPTOMS.contains(&problem.code) && !problem.workloads.is_disjoint(&workloads)
+        };
+        if let Some(symptom) = problems[..restart].iter().position(is_symptom) {
+            problems[symptom..=restart].rotate_right(1);
+        }
+    }
+}
+
 impl PolicyState {
     /// Returns the kind and name, as in `SidecarPolicy shop/data`.
     pub fn display_name(&self) -> String {
@@ -77,8 +103,17 @@ impl PolicyState {
         self.status.as_ref()?.conditions.iter().find(|condition| condition.type_ == kind)
     }
 
-    pub fn is_subject_of(&self, problem: &Problem) -> bool {
-        problem.is_about(&self.subject())
+    /// Returns `true` if the policy has no problem, and its pods have no error.
+    pub fn is_healthy(&self, survey: &MeshSurvey, problems: &[Problem]) -> bool {
+        let subject = self.subject();
+        let workloads = self.workloads(survey);
+        !problems.iter().any(|problem| {
+            problem.is_about(&subject) || problem.is_error() && !problem.workloads.is_disjoint(&workloads)
+        })
+    }
+
+    fn workloads(&self, survey: &MeshSurvey) -> BTreeSet<Peer> {
+        survey.pods.iter().filter(|pod| self.is_used_by(pod)).map(|pod| pod.workload.clone()).collect()
     }
 
     /// Returns `true` if the status also describes namespaces that are not diagnosed.

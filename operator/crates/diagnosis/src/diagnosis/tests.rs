@@ -324,3 +324,29 @@ fn restricted_namespace_is_not_told_to_set_redirect() {
     let problem = only(&survey, &ClusterObjects::default(), Code::RedirectUnavailable, Severity::Warning);
     assert!(problem.fix.contains("node agent"), "{}", problem.fix);
 }
+
+#[test]
+fn restart_precedes_only_problems_that_it_may_solve() {
+    let mut objects = conditions(&[("Ready", "True", "Ready")]);
+    objects.policies[0].status.as_mut().unwrap().pods.outdated = 1;
+    for (code, expected) in [
+        ("CredentialsUnavailable", [Code::PodsOutdated, Code::CredentialsUnavailable]),
+        ("NoBackends", [Code::NoBackends, Code::PodsOutdated]),
+    ] {
+        let mut survey = shop(&[]);
+        report(&mut survey, 0, json!([listener_problem(code, "listener s3", 40)]));
+        assert_eq!(run(&survey, &objects).iter().map(|problem| problem.code).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn error_in_pod_makes_only_its_policy_unhealthy() {
+    let objects = conditions(&[("Ready", "True", "Ready")]);
+    let mut survey = shop(&[]);
+    report(&mut survey, 0, json!([listener_problem("CredentialsUnavailable", "listener s3", 40)]));
+    let problems = run(&survey, &objects);
+    assert!(!objects.policies[0].is_healthy(&survey, &problems));
+    let other =
+        PolicyState { namespace: "shop".to_owned(), name: "other".to_owned(), ..PolicyState::default() };
+    assert!(other.is_healthy(&survey, &problems));
+}

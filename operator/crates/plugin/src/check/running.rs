@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crds::policy::conditions;
 use kube::{Client, api::ListParams};
 use operator_diagnosis::{
-    diagnosis::{ClusterObjects, PERMISSIVE_MESSAGE, PolicyState, Problem, WorkloadFault},
+    diagnosis::{ClusterObjects, PERMISSIVE_MESSAGE, Problem, WorkloadFault},
     traffic::{MeshSurvey, SurveyedPod},
 };
 use operator_injection::prediction::Effect;
@@ -61,7 +61,7 @@ pub(crate) async fn check_running(
         }
         _ => Finding::unknown(subject, error),
     }));
-    findings.extend(summarize_policies(&observation.objects.policies, namespace, &problems));
+    findings.extend(summarize_policies(&observation, namespace, &problems));
     findings.extend(summarize_sidecars(&observation.survey, &problems, context_flags));
     (findings, problems)
 }
@@ -112,13 +112,13 @@ fn sample_sidecars(survey: &MeshSurvey) -> BTreeSet<(String, String)> {
 
 /// Counts the healthy policies, and says what each mesh guarantees.
 fn summarize_policies(
-    policies: &[PolicyState],
+    Observation { objects, survey, .. }: &Observation,
     namespace: Option<&str>,
     problems: &[Problem],
 ) -> Vec<Finding> {
-    let policies: Vec<_> = policies.iter().filter(|policy| !policy.is_shared()).collect();
-    let is_healthy = |policy: &&&PolicyState| !problems.iter().any(|problem| policy.is_subject_of(problem));
-    let (healthy, total) = (policies.iter().filter(is_healthy).count(), policies.len());
+    let policies: Vec<_> = objects.policies.iter().filter(|policy| !policy.is_shared()).collect();
+    let healthy = policies.iter().filter(|policy| policy.is_healthy(survey, problems)).count();
+    let total = policies.len();
     let mut findings = Vec::new();
     if healthy > 0 {
         let place = namespace.map(|namespace| format!(" in namespace {namespace}")).unwrap_or_default();
