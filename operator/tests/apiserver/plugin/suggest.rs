@@ -179,6 +179,19 @@ async fn finds_addresses_and_chooses_listeners() -> Result<()> {
 }
 
 #[tokio::test]
+async fn asks_for_annotation_only_if_missing() -> Result<()> {
+    let workstation = Workstation::new().await?;
+    for (value, is_missing) in [("true", false), ("false", true)] {
+        let mut web = deployment("web", container("URL=http://api"));
+        web["spec"]["template"]["metadata"]["annotations"] = json!({"sidecar.io/inject": value});
+        let output = suggest(&workstation, &[web])?;
+        assert_eq!(output.contains("sidecar.io/inject"), is_missing, "{output}");
+        assert_eq!(output.contains("and then restart"), !is_missing, "{output}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn reads_config_maps_but_no_secrets() -> Result<()> {
     let from = |kind: &str, name: &str, key: &str| json!({kind: {"name": name, "key": key}});
     let container = json!({

@@ -36,16 +36,19 @@ fn write_template_changes(
     Suggestion { workload, selector, .. }: &Suggestion<'_>,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    comment(
-        out,
-        "",
-        &format!("Apply this policy, and then add to {} of {}:", workload.metadata_field, workload.title),
-    )?;
-    comment(out, "", &format!("  annotations: {{{INJECT}: \"true\"}}"))?;
-    for (key, value) in selector.iter().filter(|(key, value)| workload.labels.get(*key) != Some(value)) {
-        comment(out, "", &format!("  labels: {{{key}: {}}}", scalar(value)))?;
+    let mut additions = Vec::new();
+    if workload.pod["metadata"]["annotations"][INJECT] != "true" {
+        additions.push(format!("annotations: {{{INJECT}: \"true\"}}"));
     }
-    Ok(())
+    for (key, value) in selector.iter().filter(|(key, value)| workload.labels.get(*key) != Some(value)) {
+        additions.push(format!("labels: {{{key}: {}}}", scalar(value)));
+    }
+    let next_step = match additions.is_empty() {
+        true => format!("restart {}, which already asks for a sidecar.", workload.title),
+        false => format!("add to {} of {}:", workload.metadata_field, workload.title),
+    };
+    comment(out, "", &format!("Apply this policy, and then {next_step}"))?;
+    additions.iter().try_for_each(|addition| comment(out, "", &format!("  {addition}")))
 }
 
 fn write_policy(suggestion: &Suggestion<'_>, out: &mut dyn Write) -> io::Result<()> {
