@@ -3,7 +3,7 @@
 //! The Gateway API CRDs are optional and installed separately. Missing kinds are probed once a minute, and
 //! everything else works without them.
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use kube::{
@@ -52,7 +52,7 @@ pub(super) fn watch_optional_kind<K>(
     is_synced: impl Fn(&Index) -> bool + Send + 'static,
 ) -> BoxFuture<'static, ()>
 where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
+    K: Resource<DynamicType = ()> + DeserializeOwned + Send + 'static,
 {
     let client = client.clone();
     let index = Arc::clone(index);

@@ -4,6 +4,7 @@
 //! leader needs a warm cache.
 
 mod api_probe;
+mod events;
 mod gateway;
 mod watch_loop;
 

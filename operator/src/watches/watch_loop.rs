@@ -1,23 +1,19 @@
 //! Runs the watch for one resource kind. A failed watch is retried with backoff, and the last complete list
 //! is served in the meantime.
 
-use std::{fmt::Debug, future::pending, pin::pin, sync::Arc};
+use std::{future::pending, sync::Arc};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use kube::{
-    Api, Client, Resource,
-    runtime::{
-        WatchStreamExt,
-        watcher::{self, Event, InitialListStrategy, watcher},
-    },
+    Client, Resource,
+    runtime::watcher::{self, Event, InitialListStrategy},
 };
 use operator_diagnosis::errors::format_error_chain;
-use operator_injection::index::{Index, strip_managed_fields};
+use operator_injection::index::Index;
 use serde::de::DeserializeOwned;
 use tracing::{debug, warn};
 
-use super::api_probe::wrap_client;
-use crate::watch_backoff::WatchBackoff;
+use super::{api_probe::wrap_client, events::watch_events};
 
 /// Server-side timeout after which a watch is closed and resumed. It bounds how long a dead connection
 /// behind a proxy goes unnoticed.
@@ -35,7 +31,7 @@ pub(crate) fn run_watch<K>(
     on_event: impl Fn(&Index, Event<K>) + Send + 'static,
 ) -> BoxFuture<'static, ()>
 where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
+    K: Resource<DynamicType = ()> + DeserializeOwned + Send + 'static,
 {
     run_watch_with_relist(client, config, index, on_event, |_| pending().boxed())
 }
@@ -49,7 +45,7 @@ pub(super) fn run_watch_with_relist<K>(
     relist: impl Fn(&Index) -> BoxFuture<'_, ()> + Send + 'static,
 ) -> BoxFuture<'static, ()>
 where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
+    K: Resource<DynamicType = ()> + DeserializeOwned + Send + 'static,
 {
     run_watch_loop(client, config, index, on_event, relist, false).map(drop).boxed()
 }
@@ -70,7 +66,7 @@ pub(super) async fn run_watch_while_available<K>(
     on_event: impl Fn(&Index, Event<K>) + Send + 'static,
 ) -> KindUnavailable
 where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
+    K: Resource<DynamicType = ()> + DeserializeOwned + Send + 'static,
 {
     run_watch_loop(client, config, index, on_event, |_| pending().boxed(), true).await
 }
@@ -85,17 +81,17 @@ fn run_watch_loop<K>(
     stop_if_unavailable: bool,
 ) -> BoxFuture<'static, KindUnavailable>
 where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
+    K: Resource<DynamicType = ()> + DeserializeOwned + Send + 'static,
 {
     let (index, health) = (Arc::clone(index), index.api_health.register_watch(Some(K::plural(&()))));
-    let api = Api::<K>::all(wrap_client(&health, client));
+    let client = wrap_client(&health, client);
     async move {
         // Stream objects one by one from the API server's cache, so that neither side buffers a full list.
         let mut config = config.streaming_lists().timeout(WATCH_TIMEOUT_SECS);
         let mut is_failing = false;
         let mut is_listed = false;
         loop {
-            let mut events = pin!(watcher(api.clone(), config.clone()).backoff(WatchBackoff::default()));
+            let mut events = watch_events::<K>(client.clone(), config.clone());
             let mut relist_requested = relist(&index);
             loop {
                 let event = tokio::select! {
@@ -107,7 +103,7 @@ where
                     Some(Ok(event)) => {
                         let is_established = !matches!(event, Event::Init | Event::InitApply(_));
                         is_listed |= is_established;
-                        on_event(&index, strip_managed_fields(event));
+                        on_event(&index, event);
                         if is_established && std::mem::take(&mut is_failing) {
                             health.record_success();
                         }

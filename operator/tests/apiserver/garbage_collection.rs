@@ -1,5 +1,6 @@
 //! Garbage collection: unused objects are deleted, and those that a pod still uses are kept.
 
+use anyhow::Context;
 use crds::policy::SidecarPolicy;
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Pod, Service},
@@ -9,6 +10,7 @@ use kube::{
     Api,
     api::{Patch, PatchParams},
 };
+use operator_injection::index::parse_config;
 use serde_json::json;
 
 use super::support::*;
@@ -66,7 +68,7 @@ async fn store_outlives_each_policy_that_names_it() -> anyhow::Result<()> {
         let name = format!("sidecar-{name}");
         let map: ConfigMap = wait_for_object(&client, &ns, &name, "written", |_| true).await?;
         let text = &map.data.unwrap_or_default()["sidecar.v1.yaml"];
-        anyhow::Ok(serde_yaml::from_str::<crds::config::SidecarConfig>(text)?.kv)
+        anyhow::Ok(parse_config(text).context("invalid configuration")?.kv)
     };
     let create_member = async |policy: &str| {
         let metadata = json!({

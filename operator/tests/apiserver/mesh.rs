@@ -1,6 +1,6 @@
 //! The mesh's directory follows the cluster's Services, and outlives `mesh` while meshed pods run.
 
-use crds::{config::SidecarConfig, policy::SidecarPolicy, settings::MeshMode};
+use crds::{policy::SidecarPolicy, settings::MeshMode};
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Namespace, Pod, Service},
     rbac::v1::RoleBinding,
@@ -9,6 +9,7 @@ use kube::{
     Api, Client,
     api::{Patch, PatchParams},
 };
+use operator_injection::index::parse_config;
 use serde_json::{Value, json};
 
 use super::support::*;
@@ -33,7 +34,7 @@ async fn wait_for_directory(
 ) -> anyhow::Result<()> {
     let has_directory = |map: &ConfigMap| {
         let text = map.data.iter().flatten().next_back().map_or("", |(_, text)| text.as_str());
-        serde_yaml::from_str::<SidecarConfig>(text).is_ok_and(|config| {
+        parse_config(text).is_some_and(|config| {
             let mesh = config.mesh.as_ref();
             mesh.map(|mesh| (mesh.access.mode, mesh.services.iter().map(|service| &*service.name).collect()))
                 == expected

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use crds::{
-    config::{Mesh, SidecarConfig},
+    config::Mesh,
     names,
     policy::{ClusterSidecarPolicy, SidecarPolicy},
     settings::{MeshCall, MeshDecision, MeshMode},
@@ -19,7 +19,7 @@ use operator::{
     identity::IdentitySettings,
     watches::index_watches,
 };
-use operator_injection::index::Index;
+use operator_injection::index::{Index, parse_config};
 use serde_json::{Value, json};
 use testkit::{apiserver::ApiServer, eventually};
 use tokio::{sync::watch, task::JoinSet};
@@ -150,7 +150,8 @@ async fn invalid_policy_blocks_no_other_policy() -> Result<()> {
         json!({"tcp": [{"name": "logs", "port": 5140, "backends": [{"addresses": ["10.0.0.2:514"]}]}]}),
     )?;
     fixture.admit("mesh", "ops")?;
-    let config: SidecarConfig = serde_yaml::from_str(&fixture.wait_for_callers(COMBINED, &["ops"]).await?)?;
+    let config = parse_config(&fixture.wait_for_callers(COMBINED, &["ops"]).await?)
+        .context("invalid configuration")?;
     assert_eq!((config.http.len(), config.tcp.len(), config.files), (1, 1, None));
     fixture.wait_for("mesh", "Programmed", ("Unknown", "Pending")).await?;
 
@@ -365,8 +366,8 @@ async fn added_store_and_files_outlive_either_policy() -> Result<()> {
         fixture.wait_for_callers(COMBINED, &["ops"]).await?;
         delete::<SidecarPolicy>(&fixture.client, &fixture.ns, deleted).await?;
         fixture.admit(remaining, "job")?;
-        let config: SidecarConfig =
-            serde_yaml::from_str(&fixture.wait_for_callers(COMBINED, &["job"]).await?)?;
+        let config = parse_config(&fixture.wait_for_callers(COMBINED, &["job"]).await?)
+            .context("invalid configuration")?;
         assert_eq!(config.kv.map(|store| store.group), Some(format!("{}/mesh", fixture.ns)), "{deleted}");
         assert!(config.files.is_some(), "{deleted}");
     }

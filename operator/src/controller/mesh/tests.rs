@@ -10,7 +10,10 @@ use crds::{
 use k8s_openapi::api::core::v1::ConfigMap;
 use operator_diagnosis::diagnosis::PERMISSIVE_MESSAGE;
 use operator_injection::{
-    index::{ConfigSyncState, Index, ObjectKey, OwnedKind, OwnedObjectInfo, ServiceInfo, SidecarReports},
+    index::{
+        ConfigSyncState, Index, ObjectKey, OwnedKind, OwnedObjectInfo, ServiceInfo, SidecarReports,
+        parse_config,
+    },
     resolve::deleted::LastAppliedConfig,
     sidecar_report::SidecarMesh,
 };
@@ -78,7 +81,7 @@ fn config_map(plan: &ReconcilePlan) -> &ConfigMap {
 }
 
 fn config(plan: &ReconcilePlan) -> SidecarConfig {
-    serde_yaml::from_str(config_map(plan).data.as_ref().unwrap().values().last().unwrap()).unwrap()
+    parse_config(config_map(plan).data.as_ref().unwrap().values().last().unwrap()).unwrap()
 }
 
 fn directory(plan: &ReconcilePlan) -> Mesh {

@@ -6,7 +6,7 @@
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
-use kube::{Resource, ResourceExt, runtime::watcher::Event};
+use kube::{Resource, runtime::watcher::Event};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
@@ -263,11 +263,6 @@ fn remove_entry<T>(objects: &mut ObjectsByNamespace<T>, key: &ObjectKey) -> Opti
         objects.remove(&key.namespace);
     }
     removed
-}
-
-/// Clears `managedFields`, which is never used, before the event is stored.
-pub fn strip_managed_fields<K: Resource>(event: Event<K>) -> Event<K> {
-    event.modify(|object| object.managed_fields_mut().clear())
 }
 
 #[cfg(test)]

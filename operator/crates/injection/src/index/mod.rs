@@ -33,7 +33,7 @@ pub mod testing;
 mod work_queue;
 
 pub use addresses::{AddressBook, AddressChange, ChangeQueue, MeshedPod, ServiceEntry};
-pub use cache::{CacheChange, ObjectKey, strip_managed_fields};
+pub use cache::{CacheChange, ObjectKey};
 pub use effective::{PolicyList, merge_policies};
 pub use intern::MetadataMap;
 pub use lenient::MaybeParsed;
@@ -44,7 +44,9 @@ pub use objects::{
     ComputeQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo,
 };
 pub(crate) use owned::config_versions;
-pub use owned::{Digest, OwnedKind, config_map_digest, role_binding_digest, role_digest, service_digest};
+pub use owned::{
+    Digest, OwnedKind, config_map_digest, parse_config, role_binding_digest, role_digest, service_digest,
+};
 pub use policy_info::{ClusterPolicyInfo, PolicyInfo};
 pub use reports::{ConfigSyncState, SidecarReports, SidecarSyncStatus};
 pub(crate) use routes::{BackendRef, RouteRule};

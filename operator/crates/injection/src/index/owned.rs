@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crds::{
-    config::{BASE_CONFIG_VERSION, NEWEST_CONFIG_VERSION},
+    config::{BASE_CONFIG_VERSION, NEWEST_CONFIG_VERSION, SidecarConfig},
     names::{self, KV_PEERS_PORT, annotations, labels},
 };
 use k8s_openapi::{
@@ -16,7 +16,8 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 pub type Digest = [u8; 32];
@@ -59,6 +60,11 @@ pub(crate) fn config_versions(object: &ConfigMap) -> impl Iterator<Item = &Strin
     let data = object.data.as_ref();
     (BASE_CONFIG_VERSION..=NEWEST_CONFIG_VERSION)
         .filter_map(move |version| data?.get(&names::config_key(version)))
+}
+
+/// Parses one version of the configuration. Going through JSON reuses the validator's compiled parser.
+pub fn parse_config(text: &str) -> Option<SidecarConfig> {
+    SidecarConfig::deserialize(&serde_yaml::from_str::<Value>(text).ok()?).ok()
 }
 
 pub(crate) fn bundle_digest(bundle: &str) -> Digest {

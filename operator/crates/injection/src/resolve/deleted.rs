@@ -16,7 +16,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    index::{MeshBlock, applied_mesh_blocks, config_versions},
+    index::{MeshBlock, applied_mesh_blocks, config_versions, parse_config},
     inject::{
         combine_settings::{AWS_CREDENTIALS_SETTING, FILES_SETTING, KV_SETTING, WATCH_OWN_POD_SETTING},
         select::CombinedPolicySources,
@@ -58,7 +58,7 @@ impl LastAppliedConfig {
     /// cannot parse it.
     pub fn from_config_map(config_map: &ConfigMap) -> Option<Self> {
         Some(Self {
-            config: serde_yaml::from_str(config_versions(config_map).last()?).ok()?,
+            config: parse_config(config_versions(config_map).last()?)?,
             provenance: ConfigProvenance::from_config_map(config_map),
             mesh_blocks: applied_mesh_blocks(config_map),
         })

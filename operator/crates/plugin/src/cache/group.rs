@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use crds::{
-    config::{BackendSource, HttpListener, SidecarConfig},
+    config::{BackendSource, HttpListener},
     names::{self, annotations::INJECTED_POLICY, labels::MAIN_POLICY_NAME},
 };
 use k8s_openapi::api::{
@@ -13,7 +13,7 @@ use k8s_openapi::api::{
 };
 use kube::{Api, ResourceExt, api::ListParams};
 use operator_diagnosis::sidecars::PodState;
-use operator_injection::inject::kv_group::cache_service_name;
+use operator_injection::{index::parse_config, inject::kv_group::cache_service_name};
 
 use crate::cluster::{connection::Connection, listing::list_all, targets::UNFINISHED_PODS};
 
@@ -117,7 +117,7 @@ async fn fetch_listeners(connection: &Connection, policy: &str) -> Result<Vec<Ht
     let config_map =
         config_maps.get(&name).await.with_context(|| format!("failed to get ConfigMap {name}"))?;
     let newest = config_map.data.iter().flatten().max_by_key(|(key, _)| names::config_version(key));
-    let config = newest.and_then(|(_, text)| serde_yaml::from_str::<SidecarConfig>(text).ok());
+    let config = newest.and_then(|(_, text)| parse_config(text));
     Ok(config.with_context(|| format!("cannot parse ConfigMap {name}; upgrade this plugin"))?.http)
 }
 

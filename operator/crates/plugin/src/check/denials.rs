@@ -6,6 +6,7 @@ use kube::{
     Api, Client, ResourceExt,
     api::{ListParams, PostParams},
 };
+use operator_injection::index::MaybeParsed;
 
 use super::test_pod;
 use crate::finding::{Finding, Severity};
@@ -24,12 +25,13 @@ pub(super) fn describe_denial(namespace: &str, message: &str) -> Finding {
 
 /// Tries the mesh policies that have a selector, because it may exclude the plain test pod.
 pub(super) async fn check_selective_policies(client: &Client, namespace: &str) -> Vec<Finding> {
-    let policies = Api::<SidecarPolicy>::namespaced(client.clone(), namespace);
+    let policies = Api::<MaybeParsed<SidecarPolicy>>::namespaced(client.clone(), namespace);
     let pods = Api::<Pod>::namespaced(client.clone(), namespace);
     let dry_run = PostParams { dry_run: true, ..PostParams::default() };
     let mut findings = Vec::new();
     // Other checks report policies that cannot be read, and a webhook that cannot be reached.
     for policy in policies.list(&ListParams::default()).await.map(|list| list.items).unwrap_or_default() {
+        let MaybeParsed(Ok(policy)) = policy else { continue };
         if policy.spec.mesh.is_none() || policy.spec.pod_selector == Default::default() {
             continue;
         }

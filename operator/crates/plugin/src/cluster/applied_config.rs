@@ -8,7 +8,7 @@ use crds::{
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, core::DeserializeGuard};
-use operator_injection::sidecar_report::DesiredConfig;
+use operator_injection::{index::parse_config, sidecar_report::DesiredConfig};
 
 use super::listeners::ListenerSummary;
 
@@ -43,7 +43,7 @@ pub(crate) async fn fetch_applied_config(
     let mut data = config_map.data.unwrap_or_default();
     data.retain(|key, _| names::config_version(key).is_some());
     // The last key is the newest version, which is the only one that has every listener.
-    let config = data.values().rev().find_map(|text| serde_yaml::from_str::<SidecarConfig>(text).ok());
+    let config = data.values().rev().find_map(|text| parse_config(text));
     let forwarding_listeners = config.as_ref().map(forwarding_listener_names);
     let mesh = config.as_ref().and_then(|config| Some(config.mesh.as_ref()?.access.clone()));
     let listeners = config.as_ref().map(ListenerSummary::list).unwrap_or_default();

@@ -12,13 +12,14 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
     jiff::Timestamp,
 };
-use kube::{Api, Client, ResourceExt, api::ListParams, core::DeserializeGuard};
+use kube::{Api, Client, ResourceExt, api::ListParams};
 use operator_diagnosis::{
     diagnosis::{ClusterObjects, NamespaceLabels, PolicyState, Problem, diagnose},
     policy_source::{KubePolicySource, PolicySource},
     sidecars::PodState,
     traffic::{MeshSurvey, OUT_OF_TIME, SurveyedPod, fold_edges, merge_edges},
 };
+use operator_injection::index::MaybeParsed;
 use tokio::time::Instant;
 
 use super::{
@@ -222,7 +223,7 @@ async fn list_policies(
     };
     let mut states = Vec::new();
     let mut parsed = Vec::new();
-    for policy in list_all(&scoped_api::<DeserializeGuard<SidecarPolicy>>(client, namespace), params).await? {
+    for policy in list_all(&scoped_api::<MaybeParsed<SidecarPolicy>>(client, namespace), params).await? {
         let name = policy.name_any();
         match policy.0 {
             Ok(policy) => {
@@ -233,7 +234,7 @@ async fn list_policies(
         }
     }
     if namespace.is_none() {
-        let api = Api::<DeserializeGuard<ClusterSidecarPolicy>>::all(client.clone());
+        let api = Api::<MaybeParsed<ClusterSidecarPolicy>>::all(client.clone());
         let policies = match list_all(&api, params).await {
             Err(kube::Error::Api(status)) if status.code == 404 => Vec::new(),
             policies => policies?,

@@ -45,7 +45,7 @@ fn default_deny_applies_without_room_for_version_6() {
     applied.objects_to_apply =
         plan_mesh_only(&info, &index, &context(), config_map(&applied)).unwrap().objects;
     let (key, text) = config_map(&applied).data.as_ref().unwrap().last_key_value().unwrap();
-    let config: SidecarConfig = serde_yaml::from_str(text).unwrap();
+    let config = parse_config(text).unwrap();
     assert_eq!(key, "sidecar.v5.yaml");
     assert_eq!(json!(config.mesh.unwrap().access), json!({"allow": [{"to": ["*"], "from": []}]}));
 }

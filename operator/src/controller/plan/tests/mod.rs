@@ -11,7 +11,7 @@ use crds::{
 };
 use k8s_openapi::api::{core::v1::ConfigMap, rbac::v1::Role};
 use operator_injection::{
-    index::{ConfigSyncState, NamespaceInfo, OwnedObjectInfo, ServiceInfo, SidecarReports},
+    index::{ConfigSyncState, NamespaceInfo, OwnedObjectInfo, ServiceInfo, SidecarReports, parse_config},
     sidecar_report::Impairment,
 };
 
@@ -53,7 +53,7 @@ fn plans_config_map_and_role_without_pods() {
     assert_eq!(plan.conditions.ready.status, ConditionStatus::True, "{:?}", plan.conditions);
 
     let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v1.yaml"];
-    let config: SidecarConfig = serde_yaml::from_str(text).unwrap();
+    let config = parse_config(text).unwrap();
     assert_eq!(config.policy.unwrap().generation, 1);
     let issuer = config.identity.unwrap().issuer.unwrap().as_str().to_owned();
     assert_eq!(issuer, "https://identity.sidecar-system.svc:8443");
@@ -86,7 +86,7 @@ fn captured_listeners_require_newer_config_version() {
     policy.spec.tcp = vec![serde_json::from_value(capturing).unwrap()];
     let plan = plan(&info.with_policy(Arc::new(policy)), &index, &context(), None);
     let listeners = |text: &String| -> Vec<String> {
-        let config: SidecarConfig = serde_yaml::from_str(text).unwrap();
+        let config = parse_config(text).unwrap();
         config.listeners().map(|listener| listener.name.to_owned()).collect()
     };
     let versions: Vec<_> =
@@ -113,7 +113,7 @@ fn identity_listeners_require_newer_config_version() {
         let names = |config: &SidecarConfig| -> Vec<String> {
             config.http.iter().map(|listener| listener.name.clone()).collect()
         };
-        data.map(|(key, text)| (key, names(&serde_yaml::from_str(&text).unwrap()))).collect::<Vec<_>>()
+        data.map(|(key, text)| (key, names(&parse_config(&text).unwrap()))).collect::<Vec<_>>()
     };
     let version = |number: u32, names: &[&str]| {
         (format!("sidecar.v{number}.yaml"), names.iter().map(|name| (*name).to_owned()).collect())
@@ -190,7 +190,7 @@ fn kv_group_gets_peer_discovery_service() {
         );
         assert_eq!(resources(role(&plan, "a")), ["configmaps", "endpointslices"]);
         let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v1.yaml"];
-        let store = serde_yaml::from_str::<SidecarConfig>(text).unwrap().kv.unwrap();
+        let store = parse_config(text).unwrap().kv.unwrap();
         assert_eq!((store.group.as_str(), store.digest_key.as_deref()), ("a/data", Some("u-data")));
         let source = store.peers.unwrap().backends[0].source.clone();
         let BackendSource::Service(peers) = source else { panic!("{source:?}") };
@@ -301,7 +301,7 @@ fn keeps_previous_backend_unless_permission_revoked() {
     index.namespaces.set(ObjectKey::new("", "b"), Some(NamespaceInfo::from_export_annotation("a")));
     testing::add_service(&index, "b", "web", &[("http", 80)]);
     let config = |plan: &ReconcilePlan| -> SidecarConfig {
-        serde_yaml::from_str(&config_map(plan).data.as_ref().unwrap()["sidecar.v1.yaml"]).unwrap()
+        parse_config(&config_map(plan).data.as_ref().unwrap()["sidecar.v1.yaml"]).unwrap()
     };
     let to_applied = |plan: &ReconcilePlan| LastAppliedConfig { config: config(plan), ..Default::default() };
     let valid = testing::add_policy(
@@ -363,7 +363,7 @@ fn combined_policies_get_separate_config_map() {
     let kinds: Vec<OwnedKind> = combined.objects_to_apply.iter().map(DesiredObject::kind).collect();
     assert_eq!(kinds, [OwnedKind::ConfigMap, OwnedKind::Role, OwnedKind::RoleBinding]);
     let text = &config_map(&combined).data.as_ref().unwrap()["sidecar.v1.yaml"];
-    let config: SidecarConfig = serde_yaml::from_str(text).unwrap();
+    let config = parse_config(text).unwrap();
     let listeners: Vec<_> = config.listeners().map(|listener| (listener.name, listener.port)).collect();
     assert_eq!(listeners, [("web", 8000), ("s3", 9000)]);
     assert_eq!(config.policy.as_ref().unwrap().name, "data");
@@ -429,7 +429,7 @@ fn injected_pod_follows_edits_despite_selector_change() {
     let ports = || -> Vec<u16> {
         let plan = plan(&index.policy(&key("data+one+two")).unwrap(), &index, &context(), None);
         let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v1.yaml"];
-        let config: SidecarConfig = serde_yaml::from_str(text).unwrap();
+        let config = parse_config(text).unwrap();
         config.listeners().map(|listener| listener.port).collect()
     };
     edit("data", 8000, serde_json::json!({}));
