@@ -171,6 +171,11 @@ fn placeholder_keys_never_hide_role() {
         ("signed-by-sidecar", "eu-central-1")
     );
     assert_eq!(without_sidecar(&actual), pod(&[]));
+    let mut declining = pod(&[]);
+    declining["spec"]["containers"][0]["env"] = to_env(&[("AWS_ACCESS_KEY_ID", "")]).into();
+    let actual = inject_pod(&declining, &secret_policy(), NATIVE);
+    let variables = aws_variables(&actual, "app");
+    assert_eq!((variables[ENDPOINT], variables.get("AWS_SECRET_ACCESS_KEY")), (URL, None));
     for actual in admit_in_any_order(&pod(&[]), &secret_policy(), IRSA) {
         assert_eq!(aws_variables(&actual, "app").get("AWS_ACCESS_KEY_ID"), None);
     }
@@ -200,7 +205,6 @@ fn container_that_could_break_is_left_alone_with_warning() {
         (json!({"env": to_env(&[("AWS_ACCESS_KEY_ID", "a")])}), Some("its own AWS_ACCESS_KEY_ID")),
         (json!({"env": to_env(&[proxy, ("NO_PROXY", "localhost")])}), Some("add 127.0.0.1 to NO_PROXY")),
         (json!({"env": to_env(&[proxy, ("NO_PROXY", "localhost, 127.0.0.1")])}), None),
-        (json!({"envFrom": env_from}), Some("envFrom")),
         (json!({"envFrom": env_from, "env": to_env(&[(ENDPOINT, URL)])}), None),
         (json!({"envFrom": [{"prefix": "DB_", "secretRef": {"name": "db"}}]}), None),
     ] {
@@ -219,6 +223,23 @@ fn container_that_could_break_is_left_alone_with_warning() {
             None => assert!(warnings.is_empty() && aws_variables(&actual, "app")[ENDPOINT] == URL, "{app}"),
         }
         assert_eq!(without_sidecar(&actual), original);
+    }
+}
+
+#[test]
+fn containers_share_listener_only_if_env_from_gives_them_same_keys() {
+    let with_secret = |name, secret| json!({"name": name, "envFrom": [{"secretRef": {"name": secret}}]});
+    let mut original = pod(&[]);
+    original["spec"]["containers"] = json!([with_secret("app", "a"), with_secret("same", "a"), with_secret("other", "b"), {"name": "plain"}]);
+    for actual in admit_in_any_order(&original, &s3_policy(json!({})), IRSA) {
+        let env = |name| container(&actual, name)["env"].to_string();
+        assert_eq!(
+            ["app", "same", "other", "plain"].map(|name| env(name).contains(URL)),
+            [true, true, false, false]
+        );
+        assert!(env("sidecar").contains("SIDECAR_APP_AWS_ACCESS_KEY_ID"));
+        assert_eq!(aws_variables(&actual, "sidecar")["AWS_ROLE_ARN"], IRSA[0].1);
+        assert_eq!(without_sidecar(&actual), run_eks_webhook(original.clone(), IRSA));
     }
 }
 
