@@ -1,7 +1,12 @@
 //! Tests that received bytes are always delivered, however the sender closes and however slowly the receiver
 //! reads.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use serde_json::json;
 use sidecar_core::balance::ListenerStatus;
@@ -42,10 +47,10 @@ async fn spawn_server<V: Future<Output = io::Result<()>> + Send + 'static>(
 }
 
 /// Connects with a small receive buffer, so that unread data queues up in the sidecar.
-async fn connect_slow_client(sidecar: &TcpSidecar) -> TcpStream {
+async fn connect_slow_client(sidecar: &TcpSidecar) -> io::Result<TcpStream> {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(64 * 1024).unwrap();
-    with_step_timeout("connecting", socket.connect(sidecar.address())).await.unwrap()
+    with_step_timeout("connecting", socket.connect(sidecar.address())).await
 }
 
 /// Reads until EOF or an error, waiting `delay` before each read. Returns the byte count and the final
@@ -80,7 +85,7 @@ async fn tls_eof_without_close_notify_delivers_all_data() {
     })
     .await;
     let sidecar = TcpSidecar::start(json!({"backendTls": {"insecureSkipVerify": true}}), &[address]).await;
-    let mut client = connect_slow_client(&sidecar).await;
+    let mut client = connect_slow_client(&sidecar).await.unwrap();
     client.write_u8(1).await.unwrap();
     let (count, result) = read_slowly(&mut client, Duration::from_millis(1)).await;
     assert_eq!((count, result.unwrap()), (PAYLOAD_SIZE, 0));
@@ -121,7 +126,7 @@ async fn buffered_data_is_delivered_before_reset() {
     })
     .await;
     let sidecar = TcpSidecar::start(json!({}), &[address]).await;
-    let mut client = connect_slow_client(&sidecar).await;
+    let mut client = connect_slow_client(&sidecar).await.unwrap();
     client.write_all(b"123").await.unwrap();
     let received = || sidecar.metric("sidecar_tcp_received_bytes_total") as usize;
     let trigger_close = async {
@@ -166,18 +171,50 @@ async fn backend_reset_after_client_close_is_not_failure() {
     assert!(sidecar.metric("sidecar_tcp_failed_total") < 0.5);
 }
 
+/// Runs `future`, and also returns the longest time for which the test's thread did not run it.
+async fn with_longest_pause<T>(future: impl Future<Output = T>) -> (T, Duration) {
+    let mut future = pin!(future);
+    let mut longest = Duration::ZERO;
+    let mut last = Instant::now();
+    loop {
+        let output = tokio::time::timeout(Duration::from_millis(10), &mut future).await;
+        let now = Instant::now();
+        longest = longest.max(now - last);
+        last = now;
+        if let Ok(output) = output {
+            return (output, longest);
+        }
+    }
+}
+
 #[tokio::test]
 async fn idle_timeout_spares_slow_reader() {
     let (address, _server) = spawn_server(|mut stream| async move {
         stream.read_u8().await?;
-        stream.write_all(&vec![7; PAYLOAD_SIZE]).await
+        // Filling one large buffer first could take longer than the timeout.
+        let chunk = vec![7; 64 * 1024];
+        for _ in 0..PAYLOAD_SIZE / chunk.len() {
+            stream.write_all(&chunk).await?;
+        }
+        Ok(())
     })
     .await;
     let sidecar = TcpSidecar::start(json!({"timeouts": {"idle": "200ms"}}), &[address]).await;
-    let mut client = connect_slow_client(&sidecar).await;
-    client.write_u8(1).await.unwrap();
-    let (count, result) = read_slowly(&mut client, Duration::from_millis(20)).await;
-    assert_eq!((count, result.unwrap()), (PAYLOAD_SIZE, 0));
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let (result, pause) = with_longest_pause(async {
+            let mut client = connect_slow_client(&sidecar).await?;
+            client.write_u8(1).await?;
+            let (count, end) = read_slowly(&mut client, Duration::from_millis(20)).await;
+            end.map(|_| count)
+        })
+        .await;
+        // If the machine has paused the client and the server, the connection really was idle.
+        if result.is_ok() || pause < Duration::from_millis(150) || Instant::now() > deadline {
+            assert!(matches!(result, Ok(PAYLOAD_SIZE)), "{result:?}; the longest pause was {pause:?}");
+            return;
+        }
+    }
 }
 
 #[tokio::test]
@@ -188,7 +225,7 @@ async fn idle_timeout_closes_stalled_reader() {
     })
     .await;
     let sidecar = TcpSidecar::start(json!({"timeouts": {"idle": "200ms"}}), &[address]).await;
-    let mut client = connect_slow_client(&sidecar).await;
+    let mut client = connect_slow_client(&sidecar).await.unwrap();
     client.write_u8(1).await.unwrap();
     let idle = "sidecar_tcp_failed_total{listener=\"db\",cause=\"Idle\"";
     crate::support::wait_until("the connection is closed", || sidecar.metric(idle) > 0.5).await;
