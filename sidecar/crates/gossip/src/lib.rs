@@ -21,6 +21,8 @@ mod wire;
 
 pub use clock::{Now, Timestamp};
 pub use counter::parse_integer;
+#[cfg(test)]
+use counter::share_count;
 pub(crate) use node::MAX_KEY_LEN;
 #[cfg(test)]
 use node::Timings;

@@ -9,7 +9,7 @@ use super::{
     oracle::running_nodes,
     seeds,
 };
-use crate::{Node, Readiness, WriteCondition, counter, parse_integer};
+use crate::{Node, Readiness, WriteCondition, parse_integer, share_count};
 
 const COUNTERS: Range<u8> = 0..4;
 const DELETED: &[u8] = b"deleted";
@@ -493,6 +493,6 @@ impl Group {
     fn max_share_count(&self) -> usize {
         let (_, node) = running_nodes(&self.world).next().unwrap();
         let values = COUNTERS.map(|key| node.store.entry(node.store.find_value(&[key]).unwrap()).value);
-        values.map(counter::share_count).max().unwrap()
+        values.map(share_count).max().unwrap()
     }
 }
