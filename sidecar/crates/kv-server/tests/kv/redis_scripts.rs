@@ -24,6 +24,15 @@ async fn script_converts_values_as_redis_does() {
 }
 
 #[tokio::test]
+async fn script_reads_the_clock() {
+    let (_store, client) = start(TestStore::with_config).await;
+    let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
+    let before = now();
+    let reply = run(client, &[&eval("local t = redis.call('TIME') return t[1] * 1e6 + t[2]", "0")]).await;
+    assert!(reply[1..].parse().is_ok_and(|time| (before..=now()).contains(&time)), "{reply}");
+}
+
+#[tokio::test]
 async fn script_stays_within_its_keys_time_and_memory() {
     let cases = [
         ("return redis.call('get', 'sidecar-logins/a')", "-NOPERM keys under"),

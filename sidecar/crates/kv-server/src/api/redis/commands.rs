@@ -126,6 +126,7 @@ static COMMANDS: &[Command] = &[
     control("select", 1..=1, handshake::select),
     control("client", 1..=MANY, handshake::client),
     control("info", 0..=MANY, info::info),
+    control("time", 0..=0, info::time),
     control("script", 1..=MANY, scripts::manage),
     control("quit", 0..=MANY, handshake::quit),
 ];
@@ -136,7 +137,7 @@ fn run_for_script(call: &mut Call<'_>, words: Arguments<'_>, declared: Arguments
         return Err(Error::Invalid("Please specify at least one argument for this call"));
     };
     let command = Command::find(name, arguments)?;
-    if matches!(command.keys, Keys::None | Keys::Declared)
+    if matches!(command.keys, Keys::None | Keys::Declared) && command.name != "time"
         || !command.keys_in(arguments).all(|key| declared.contains(&key))
     {
         return Err(Error::Refused {

@@ -1,6 +1,6 @@
-//! `INFO`, with the fields that clients and redis_exporter read.
+//! `INFO`, with the fields that clients and redis_exporter read, and `TIME`.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use gossip::{Completeness, database};
 
@@ -84,4 +84,13 @@ fn database_sizes(call: &Call<'_>) -> DatabaseSizes {
     let reuse = REUSE_PER_KEY * u32::try_from(key_count).unwrap_or(u32::MAX);
     call.server.database_sizes.set((sizes, call.now.monotonic + reuse));
     sizes
+}
+
+pub(super) fn time(call: &mut Call<'_>, _: Arguments<'_>) -> Outcome {
+    let time = UNIX_EPOCH.elapsed().unwrap_or_default();
+    call.reply.array(2);
+    for part in [time.as_secs(), time.subsec_micros().into()] {
+        call.reply.string(itoa::Buffer::new().format(part).as_bytes());
+    }
+    Ok(())
 }

@@ -12,7 +12,7 @@ const DATA_COMMANDS: &str = "\
     hrandfield hscan incrbyfloat lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset \
     ltrim move object pexpiretime pfadd pfcount psubscribe publish pubsub randomkey restore rpop rpoplpush \
     rpush rpushx sadd scard sdiff setbit setrange sinter sismember smembers smismember smove sort spop \
-    srandmember srem sscan subscribe sunion swapdb time touch unwatch wait watch xack xadd xgroup xlen \
+    srandmember srem sscan subscribe sunion swapdb touch unwatch wait watch xack xadd xgroup xlen \
     xrange xread xreadgroup zadd zcard zcount zincrby zpopmax zpopmin zrange zrangebyscore zrank zrem \
     zremrangebyrank zremrangebyscore zrevrange zscan zscore";
 
