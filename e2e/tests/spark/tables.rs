@@ -116,7 +116,6 @@ async fn run_application(ns: &Namespace, name: &str, statements: &[String]) -> R
     for pod in application.wait_for_completion().await? {
         let pod = pod.name_any();
         let count = sessions.lines().filter(|line| line.ends_with(&pod)).count();
-        println!("{pod} had {count} sessions");
         ensure!(count >= 2, "{pod} did not renew its session: {sessions}");
     }
     Ok(result_rows(&ns.logs(&driver, "spark-kubernetes-driver").await?))
