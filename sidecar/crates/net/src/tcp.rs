@@ -30,6 +30,7 @@ use tokio::io::{
 };
 
 use super::{
+    buffer::{Buffer, SMALL_BUFFER_SIZE},
     options,
     socket_buffers::{GROWN_SOCKETS, SocketBuffers},
 };
@@ -178,6 +179,23 @@ impl AsyncTcpStream {
             }
             self.readiness_may_be_stale.store(false, Ordering::Relaxed);
             ready = ready!(self.socket.poll_read_ready(context))?;
+        }
+    }
+
+    /// Waits for data or EOF, and passes the unread bytes to `inspect`. A reset is also left for the next read.
+    pub(crate) async fn peek<T>(&self, inspect: impl Fn(&[u8]) -> T) -> io::Result<T> {
+        loop {
+            poll_fn(|context| self.poll_read_ready(context)).await?;
+            // Even a peek would consume the socket's error, and the next read would then report an orderly end.
+            if self.has_pending_error() && ioctl_fionread(self)? == 0 {
+                return Err(io::ErrorKind::ConnectionReset.into());
+            }
+            let mut buffer = Buffer::acquire(SMALL_BUFFER_SIZE);
+            match self.try_read_with(|| Ok(recv(self, buffer.spare_mut(), RecvFlags::PEEK)?.0)) {
+                Ok(count) => return Ok(inspect(&buffer.spare_mut()[..count])),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) => return Err(error),
+            }
         }
     }
 

@@ -1,15 +1,11 @@
 //! Detects whether a connection carries HTTP, without consuming any of its bytes. Anything in doubt is treated
 //! as opaque, which works for every protocol.
 
-use std::{future::poll_fn, io, time::Duration};
+use std::time::Duration;
 
-use rustix::{
-    io::ioctl_fionread,
-    net::{RecvFlags, recv},
-};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{AsyncTcpStream, Socket, buffer::Buffer, buffer::SMALL_BUFFER_SIZE};
+use crate::{AsyncTcpStream, Socket};
 
 /// How long an incomplete request line may take to arrive.
 pub(super) const REQUEST_LINE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -39,7 +35,7 @@ pub enum FirstMessage {
 
 /// Classifies a new connection. The result is `Undecided` only if the client has sent nothing yet.
 pub async fn detect(client: &AsyncTcpStream, silence_timeout: Duration) -> Detection {
-    match timeout(silence_timeout, peek(client, classify)).await {
+    match timeout(silence_timeout, client.peek(classify)).await {
         Ok(Ok(detection @ (Detection::Http | Detection::Opaque))) => detection,
         Ok(_) => detect_when_readable(client).await,
         Err(_) => Detection::Undecided,
@@ -50,7 +46,7 @@ pub async fn detect(client: &AsyncTcpStream, silence_timeout: Duration) -> Detec
 pub async fn first_message(client: &AsyncTcpStream, server: &mut Socket) -> FirstMessage {
     let greeting = async {
         match server {
-            Socket::Tcp(server) => peek(server, classify_greeting).await,
+            Socket::Tcp(server) => server.peek(classify_greeting).await,
             Socket::Tunnel(tunnel) => tunnel.peek(classify_greeting).await,
             Socket::Plaintext(_) => Ok(FirstMessage::Other),
             Socket::Unix(server) => server.readable().await.map(|()| FirstMessage::Other),
@@ -58,7 +54,7 @@ pub async fn first_message(client: &AsyncTcpStream, server: &mut Socket) -> Firs
     };
     tokio::select! {
         biased;
-        _ = peek(client, |_| ()) => match detect_when_readable(client).await {
+        _ = client.peek(|_| ()) => match detect_when_readable(client).await {
             Detection::Http => FirstMessage::Http,
             Detection::Opaque | Detection::Undecided => FirstMessage::Other,
         },
@@ -80,29 +76,12 @@ pub(super) fn classify_greeting(bytes: &[u8]) -> FirstMessage {
 async fn detect_when_readable(client: &AsyncTcpStream) -> Detection {
     let started = Instant::now();
     loop {
-        match peek(client, classify).await {
+        match client.peek(classify).await {
             Ok(Detection::Http) => return Detection::Http,
             Ok(Detection::Undecided) if started.elapsed() < REQUEST_LINE_TIMEOUT => {
                 sleep(REQUEST_LINE_POLL_INTERVAL).await;
             }
             _ => return Detection::Opaque,
-        }
-    }
-}
-
-/// Waits for data or EOF, and passes the unread bytes to `inspect`. A reset is also left for the next read.
-pub(super) async fn peek<T>(socket: &AsyncTcpStream, inspect: impl Fn(&[u8]) -> T) -> io::Result<T> {
-    loop {
-        poll_fn(|context| socket.poll_read_ready(context)).await?;
-        // Even a peek would consume the socket's error, and the next read would then report an orderly end.
-        if socket.has_pending_error() && ioctl_fionread(socket)? == 0 {
-            return Err(io::ErrorKind::ConnectionReset.into());
-        }
-        let mut buffer = Buffer::acquire(SMALL_BUFFER_SIZE);
-        match socket.try_read_with(|| Ok(recv(socket, buffer.spare_mut(), RecvFlags::PEEK)?.0)) {
-            Ok(count) => return Ok(inspect(&buffer.spare_mut()[..count])),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 
 use super::{
     Tunnel,
-    detect::{Detection, classify, is_settings_frame, peek},
+    detect::{Detection, classify, is_settings_frame},
     header_scan::ClientIdScan,
 };
 use crate::{
@@ -49,7 +49,7 @@ pub async fn inspect(tunnel: &mut Tunnel, application: &mut Stream) -> io::Resul
         let count = tokio::select! {
             biased;
             count = read_more(tunnel, &mut received) => count?,
-            is_http2 = peek(server, is_settings_frame) => {
+            is_http2 = server.peek(is_settings_frame) => {
                 break if is_http2? { Content::Http } else { Content::Opaque };
             }
         };

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     SAME_PORT_ALPN, SHARED_ALPN,
-    detect::{self, Detection, FirstMessage, REQUEST_LINE_TIMEOUT, classify_greeting, peek},
+    detect::{self, Detection, FirstMessage, REQUEST_LINE_TIMEOUT, classify_greeting},
     inspect::may_be_http,
 };
 use crate::{AsyncTcpStream, Stream, buffer::SMALL_BUFFER_SIZE};
@@ -33,19 +33,19 @@ pub enum Opening {
 
 /// Waits until the peer sends data or closes the connection.
 pub async fn wait_until_readable(socket: &AsyncTcpStream) -> io::Result<()> {
-    peek(socket, |_| ()).await
+    socket.peek(|_| ()).await
 }
 
 /// Waits until a server speaks or closes the connection.
 pub async fn wait_for_greeting(server: &Stream) -> io::Result<FirstMessage> {
-    peek(server.as_tcp().ok_or(io::ErrorKind::Unsupported)?, classify_greeting).await
+    server.as_tcp().ok_or(io::ErrorKind::Unsupported)?.peek(classify_greeting).await
 }
 
 /// Classifies a connection that is [readable](wait_until_readable).
 pub async fn read_opening(client: &AsyncTcpStream) -> io::Result<Opening> {
     let started = Instant::now();
     loop {
-        match peek(client, classify).await? {
+        match client.peek(classify).await? {
             None if started.elapsed() < HELLO_TIMEOUT => {}
             Some(Opening::PartialLine) if started.elapsed() < REQUEST_LINE_TIMEOUT => {}
             opening => return Ok(opening.unwrap_or(Opening::Opaque)),
