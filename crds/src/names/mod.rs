@@ -83,6 +83,12 @@ pub mod volumes {
     pub const CREDENTIALS: &str = "sidecar-credentials";
     pub const CREDENTIALS_PATH: &str = "/var/run/sidecar-credentials";
     pub const CREDENTIALS_SIZE: &str = "1Mi";
+    /// Small in-memory volume with the certificate of the `s3` listener, for containers that call it over HTTPS.
+    pub const S3_CERTIFICATE: &str = "sidecar-s3-certificate";
+    pub const S3_CERTIFICATE_PATH: &str = "/var/run/sidecar-s3-certificate";
+    pub const S3_CERTIFICATE_SIZE: &str = "1Mi";
+    /// Environment variable that tells the sidecar where that volume is mounted.
+    pub const S3_CERTIFICATE_VARIABLE: &str = "SIDECAR_S3_CERT_DIR";
     /// Volume on the node's disk for caches that name no directory. Mounted only in the sidecar.
     pub const CACHE: &str = "sidecar-cache";
     pub const CACHE_PATH: &str = "/var/cache/sidecar";

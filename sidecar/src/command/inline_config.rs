@@ -48,6 +48,7 @@ pub(super) fn runtime_options(
     runtime::RuntimeOptions {
         config: ConfigInput::Static(document),
         state_dir: None,
+        s3_cert_dir: None,
         threads: threads.unwrap_or_else(cpu_count),
         admin_address,
         local_metrics: false,

@@ -9,7 +9,7 @@ use crds::{
         ACCOUNT_ENV_VAR, MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, PORT_NAMES_ENV_VAR,
         SERVED_PORTS_ENV_VAR, STRICT_GENERATION_ENV_VAR, ServedPort,
     },
-    names::MESH_TUNNEL_PORT,
+    names::{MESH_TUNNEL_PORT, volumes::S3_CERTIFICATE_VARIABLE},
 };
 use sidecar_core::{discovery::Locality, flags::parse_thread_count, telemetry::log};
 use sidecar_mesh::MeshOptions;
@@ -41,6 +41,10 @@ pub(super) struct RunArgs {
     /// Directory in which to persist the last valid configuration and backends across restarts
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
+
+    /// Also accept HTTPS for 127.0.0.1 on the listener named s3, and write its certificate to this directory
+    #[arg(long, value_name = "DIR", env = S3_CERTIFICATE_VARIABLE, hide_env_values = true, requires = "state_dir")]
+    s3_cert_dir: Option<PathBuf>,
 
     /// Number of worker threads
     #[arg(long, value_name = "N", default_value = "2", value_parser = parse_thread_count)]
@@ -141,6 +145,7 @@ impl RunArgs {
         runtime::run(runtime::RuntimeOptions {
             config: ConfigInput::Watched { path: self.config, config_map, required: self.require_config },
             state_dir: self.state_dir,
+            s3_cert_dir: self.s3_cert_dir,
             threads: self.threads,
             admin_address,
             local_metrics: self.local_metrics,

@@ -24,6 +24,7 @@ use std::{fmt, io, net::SocketAddr, num::NonZeroUsize, path::PathBuf, sync::Arc,
 
 pub use app_exit::PodName;
 use prometheus_client::registry::Registry;
+use sidecar_base::problem::Problem;
 use sidecar_core::{
     config::source::{self, ConfigDocument, ConfigOrigin, ConfigUpdate},
     discovery::Locality,
@@ -55,6 +56,8 @@ const CONFIG_QUEUE_CAPACITY: usize = 4;
 pub struct RuntimeOptions {
     pub config: ConfigInput,
     pub state_dir: Option<PathBuf>,
+    /// Where to write the certificate with which the listener `s3` also accepts HTTPS. Needs `state_dir`.
+    pub s3_cert_dir: Option<PathBuf>,
     pub threads: NonZeroUsize,
     pub admin_address: SocketAddr,
     /// Whether to serve metrics only to clients on the same host or in the same pod.
@@ -140,6 +143,8 @@ pub enum RuntimeError {
     AdminServer(#[from] AdminError),
     #[error(transparent)]
     MeshPort(#[from] net::BindError),
+    #[error("cannot serve HTTPS for --s3-cert-dir: {0}")]
+    S3Certificate(Problem),
     /// A required configuration could not be applied, for example because an address is in use.
     #[error("{0}")]
     RequiredConfigFailed(String),

@@ -82,7 +82,12 @@ impl Services {
         if let Some(path) = options.status_socket.clone() {
             tasks.spawn(status_socket::serve(path, metrics.tcp.clone(), metrics.udp.clone()));
         }
-        let tls = TlsStore::register(registry);
+        let state = Arc::new(StateDir::new(options.state_dir.clone()));
+        state.create_dir();
+        let mut tls = TlsStore::register(registry);
+        if let (Some(key_dir), Some(certificate_dir)) = (&options.state_dir, &options.s3_cert_dir) {
+            tls = tls.with_loopback_server(key_dir, certificate_dir).map_err(RuntimeError::S3Certificate)?;
+        }
         tasks.spawn(tls.clone().watch_files());
         let dns = Arc::new(SystemDns::default());
         let (shared, output) = start_http_services(registry, &tls, &dns, tasks)?;
@@ -90,8 +95,6 @@ impl Services {
         let challenge = shared.acme_challenge.clone();
         let certificates = CertificateManager::register(registry, tls.clone(), dns.clone(), challenge);
         tasks.spawn(certificates.clone().run());
-        let state = Arc::new(StateDir::new(options.state_dir.clone()));
-        state.create_dir();
         let paths = identity_paths(options);
         let identity = IdentityManager::register(registry, tls.identity().clone(), paths, dns.clone());
         tasks.spawn(identity.clone().run());

@@ -40,6 +40,7 @@ async fn snapshot_is_saved_before_drain_completes() {
                 bytes: config.into_bytes(),
             }),
             state_dir: None,
+            s3_cert_dir: None,
             threads: NonZeroUsize::MIN,
             admin_address: ([127, 0, 0, 1], 0).into(),
             local_metrics: false,

@@ -83,9 +83,16 @@ class Pod:
     endpoint: str
     admin_url: str
     sessions: list[Bucket]
+    certificate_directory: str
 
     def client_environment(self) -> dict[str, str]:
         return client_environment(dataclasses.replace(self.new_session(), endpoint=self.endpoint, region=self.region))
+
+    def https_client_environment(self) -> dict[str, str]:
+        """Return the variables of a container that asks for the listener's https:// URL."""
+        variables = {name: value for name, value in self.client_environment().items() if name != "AWS_CA_BUNDLE"}
+        endpoint = self.endpoint.replace("http:", "https:")
+        return variables | {"AWS_ENDPOINT_URL_S3": endpoint, "SSL_CERT_DIR": self.certificate_directory}
 
     def request_count(self) -> int:
         with urllib.request.urlopen(f"{self.admin_url}/metrics") as response:
@@ -155,5 +162,7 @@ def running_pod(program: str, new_session: NewSession, identity: str, endpoint: 
         pathlib.Path(directory, "sidecar.yaml").write_text(json.dumps(config))
         admin = f"127.0.0.1:{free_port()}"
         command = [program, "run", "--config", f"{directory}/sidecar.yaml", "--admin-address", admin]
+        certificates = f"{directory}/certificates"
+        command += ["--state-dir", f"{directory}/state", "--s3-cert-dir", certificates]
         stack.enter_context(running(command, f"http://{admin}/ready", environment))
-        yield Pod(new_session, region, f"http://127.0.0.1:{port}", f"http://{admin}", issuer.sessions)
+        yield Pod(new_session, region, f"http://127.0.0.1:{port}", f"http://{admin}", issuer.sessions, certificates)

@@ -21,12 +21,12 @@ from clients import SUITE, compile_java
 from pod import Pod, client_environment
 from processes import tool
 
-SDKS = ["java", "boto3", "cli", "go", "javascript"]
+SDKS = ["java", "boto3", "cli", "go", "go-https", "javascript"]
 ODD_NAME = "odd name+=&%(é)"
 SMALL = random.Random(1).randbytes(300_001)
 LARGE = random.Random(2).randbytes(17 << 20)
 TIMEOUT_SECONDS = 600
-# The SDK for Go refuses to send such a body to any http:// endpoint.
+# The SDK for Go refuses to send such a body to any http:// endpoint. `go-https` must succeed.
 KNOWN_DIFFERENCES = ("put-unseekable", "stored stream")
 
 
@@ -59,6 +59,7 @@ class Workloads:
             "boto3": [sys.executable, "-B", f"{SUITE}/python/workload.py"],
             "cli": [f"{SUITE}/cli-workload", tool("aws")],
             "go": [tool("s3-go-client")],
+            "go-https": [tool("s3-go-client")],
             "javascript": ["env", f"NODE_PATH={tool('s3-js-client')}", "node", f"{SUITE}/javascript/workload.cjs"],
         }
 
@@ -67,12 +68,18 @@ class Workloads:
         bucket = pod.new_session()
         direct = self.run(sdk, bucket, prefix, client_environment(bucket))
         requests = pod.request_count()
-        through = self.run(sdk, bucket, prefix, pod.client_environment())
+        uses_https = sdk == "go-https"
+        environment = pod.https_client_environment() if uses_https else pod.client_environment()
+        through = self.run(sdk, bucket, prefix, environment)
+        if uses_https and bucket.endpoint.startswith("http:"):
+            # The direct run cannot stream, so compare with the bytes that were sent.
+            direct |= {"put-unseekable": "ok", "stored stream": digest(SMALL)}
+            through["stored stream"] = through.get("stored stream", "").partition(" ")[0]
         requests = pod.request_count() - requests
         failures = [] if requests else ["the client bypassed the sidecar"]
         notes: list[str] = []
         for name in direct | through:
-            is_known = name in unsupported + KNOWN_DIFFERENCES
+            is_known = name in unsupported or (name in KNOWN_DIFFERENCES and not uses_https)
             lines, label = (notes, f"known: {name}") if is_known else (failures, name)
             if direct.get(name) != through.get(name):
                 lines.append(f"{label}: {direct.get(name)} directly, but {through.get(name)} through the sidecar")

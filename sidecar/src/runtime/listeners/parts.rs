@@ -3,9 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crds::config::{
-    BackendTls, ConnectionLog, HttpListener, L4Site, ListenerTls, ServerCheck, TcpListener, TcpProtocol,
-    UdpListener, WeightedSource,
+use crds::{
+    config::{
+        BackendTls, ConnectionLog, HttpListener, L4Site, ListenerTls, ServerCheck, TcpListener, TcpProtocol,
+        UdpListener, WeightedSource,
+    },
+    names::S3_LISTENER,
 };
 use futures::future::join_all;
 use sidecar_base::problem::ok_or_record;
@@ -123,7 +126,10 @@ impl ListenerBuilder<'_> {
         previous: Option<&Filters>,
         problems: &mut Vec<Problem>,
     ) -> Option<http::ListenerResources> {
-        let tls = self.tls_server(listener.tls.as_ref(), ALPN, problems);
+        let tls = match &listener.tls {
+            None if listener.name == S3_LISTENER => self.tls.loopback_server(),
+            settings => self.tls_server(settings.as_ref(), ALPN, problems),
+        };
         let mut sites = Vec::new();
         for (index, site) in listener.sites.iter().enumerate() {
             let tls = site.tls.as_ref();

@@ -20,6 +20,7 @@ mod hybrid_key_exchange;
 mod identity;
 mod issued;
 mod legacy_encryption;
+mod loopback;
 mod material;
 mod mutual;
 mod peers;

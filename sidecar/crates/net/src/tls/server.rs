@@ -10,7 +10,7 @@ use std::{
 };
 
 use crds::config::{ClientCaMode, ListenerCertificate, ListenerTls, ListenerTlsSettings};
-use rustls::{ServerConfig, SupportedProtocolVersion, crypto::ring::Ticketer, server::Acceptor};
+use rustls::{ContentType, ServerConfig, SupportedProtocolVersion, crypto::ring::Ticketer, server::Acceptor};
 use sidecar_base::problem::Problem;
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, server::TlsStream};
@@ -42,6 +42,8 @@ pub struct TlsServer {
     sni_certificates: NamedCertificates,
     /// The pending ACME challenge, which is served to the CA instead of the regular certificate.
     acme_challenge: AlpnChallenge,
+    /// Whether a client may also start without a handshake.
+    allows_plaintext: bool,
     handshake_failures: AtomicU64,
     /// Throttles the warning for rejected clients, since they may keep retrying.
     log_throttle: LogThrottle,
@@ -122,14 +124,22 @@ impl TlsServer {
             certificate,
             sni_certificates,
             acme_challenge,
+            allows_plaintext: false,
             handshake_failures: AtomicU64::new(0),
             log_throttle: LogThrottle::default(),
         })
     }
 
+    pub(super) fn allowing_plaintext(self) -> Self {
+        Self { allows_plaintext: true, ..self }
+    }
+
     /// Performs the server side of a handshake, with a timeout. Call this on the thread that serves the
     /// connection.
     pub async fn accept(&self, socket: Socket) -> io::Result<Stream> {
+        if self.allows_plaintext && !starts_handshake(&socket).await {
+            return Ok(socket.into());
+        }
         self.accept_with_prefix(&[], socket).await
     }
 
@@ -243,6 +253,13 @@ struct SupportedProtocols {
     versions: Vec<&'static SupportedProtocolVersion>,
     /// In order of preference.
     alpn: Vec<Vec<u8>>,
+}
+
+/// Waits for the client's first byte. A TLS client sends it at once, while a pool may connect in advance.
+async fn starts_handshake(socket: &Socket) -> bool {
+    let Socket::Tcp(socket) = socket else { return false };
+    let is_handshake = socket.peek(|bytes| bytes.first() == Some(&u8::from(ContentType::Handshake)));
+    matches!(timeout(HANDSHAKE_TIMEOUT, is_handshake).await, Ok(Ok(true)))
 }
 
 async fn accept_with_config(

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeSet,
     fmt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Weak},
 };
 
@@ -21,7 +21,7 @@ use prometheus_client::{
 use sidecar_base::{problem::Problem, watched_file, weak_map::WeakMap};
 
 use super::{
-    AlpnChallenge, ReloadablePeerTls, TlsClient, TlsServer, TlsStartMode, WorkloadIdentity,
+    AlpnChallenge, ReloadablePeerTls, TlsClient, TlsServer, TlsStartMode, WorkloadIdentity, loopback,
     reloadable::Reloadable,
 };
 
@@ -50,6 +50,7 @@ pub struct TlsStore {
     cache: Arc<ConfigCache>,
     identity: WorkloadIdentity,
     acme_challenge: AlpnChallenge,
+    loopback_server: Option<Arc<TlsServer>>,
 }
 
 #[derive(Default)]
@@ -73,6 +74,16 @@ impl TlsStore {
         let store = Self::default();
         registry.register_collector(Box::new(store.clone()));
         store
+    }
+
+    /// Adds a server for 127.0.0.1 that also accepts plaintext. Its clients trust `certificate_dir`.
+    pub fn with_loopback_server(self, key_dir: &Path, certificate_dir: &Path) -> Result<Self, Problem> {
+        let server = loopback::load_or_create(key_dir, certificate_dir)?;
+        Ok(Self { loopback_server: Some(Arc::new(server)), ..self })
+    }
+
+    pub fn loopback_server(&self) -> Option<Arc<TlsServer>> {
+        self.loopback_server.clone()
     }
 
     /// Returns the sidecar's workload identity. The store does not reload it.
