@@ -14,6 +14,7 @@ pub mod mesh;
 pub mod metrics;
 pub mod names;
 pub mod policy;
+pub mod s3_clients;
 mod schema;
 pub mod schema_check;
 pub mod settings;

@@ -1,9 +1,25 @@
-//! A site with `asPod` and no credentials tells its clients and the status why.
+//! The listener of a policy's `s3` takes its identity from the pod's variables, and explains what is wrong with them.
 
-use std::net::TcpListener;
+use std::{
+    io::{Read, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    sync::Arc,
+};
 
+use rustls::{
+    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    pki_types::{CertificateDer, pem::PemObject},
+};
 use serde_json::json;
 use testkit::{Sidecar, free_port, get, program::Backend, retry};
+
+fn s3_config(port: u16, origin: SocketAddr, signing: Option<serde_json::Value>) -> String {
+    let mut site = json!({"name": "a", "backends": [{"addresses": [origin]}]});
+    if let Some(signing) = signing {
+        site["awsSigv4"] = signing;
+    }
+    json!({"http": [{"name": "s3", "port": port, "sites": [site]}]}).to_string()
+}
 
 #[test]
 fn missing_pod_identity_is_explained_and_never_replaced_by_the_node() {
@@ -26,9 +42,7 @@ fn missing_pod_identity_is_explained_and_never_replaced_by_the_node() {
         ];
         let port = free_port();
         let signing = json!({"region": "eu-west-1", "asPod": true});
-        let site = json!({"name": "a", "backends": [{"addresses": [origin.address]}], "awsSigv4": signing});
-        let config = json!({"http": [{"name": "s3", "port": port, "sites": [site]}]});
-        let sidecar = Sidecar::with_env(&variables, |_| config.to_string());
+        let sidecar = Sidecar::with_env(&variables, |_| s3_config(port, origin.address, Some(signing)));
         sidecar.wait_ready();
         let (actual, body) = get(([127, 0, 0, 1], port).into(), "/lake/a").unwrap();
         assert_eq!(actual, status, "{body}");
@@ -39,4 +53,73 @@ fn missing_pod_identity_is_explained_and_never_replaced_by_the_node() {
         });
     }
     assert!(metadata.accept().is_err(), "the node's role should not be asked for");
+}
+
+#[test]
+fn env_from_provides_role_and_its_conflicts_are_reported() {
+    let origin = Backend::start("object");
+    let sts = TcpListener::bind("127.0.0.1:0").unwrap();
+    let token = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&token, "token").unwrap();
+    let variables = [
+        ("AWS_ACCESS_KEY_ID", ""),
+        ("SIDECAR_APP_app_0_AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/replaced"),
+        ("SIDECAR_APP_app_1_AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/imported"),
+        ("SIDECAR_APP_app_0_AWS_WEB_IDENTITY_TOKEN_FILE", token.path().to_str().unwrap()),
+        ("SIDECAR_APP_app_0_AWS_ENDPOINT_URL_STS", &format!("http://{}", sts.local_addr().unwrap())),
+        ("SIDECAR_APP_worker_0_HTTP_PROXY", "http://user:password@proxy.invalid"),
+    ];
+    let signing = json!({"region": "eu-west-1", "asPod": true});
+    let sidecar = Sidecar::with_env(&variables, |port| s3_config(port, origin.address, Some(signing)));
+
+    sts.set_nonblocking(true).unwrap();
+    let (mut call, _) = retry("a call to STS", || sts.accept().ok());
+    call.set_nonblocking(true).unwrap();
+    let mut request = Vec::new();
+    retry("a request for the role", || {
+        let _ = call.read_to_end(&mut request);
+        String::from_utf8_lossy(&request).contains("role%2Fimported").then_some(())
+    });
+    let report = retry("the problem", || {
+        get(sidecar.admin_address, "/status")
+            .map(|(_, report)| report)
+            .filter(|report| report.contains("S3ClientConflict"))
+    });
+    assert!(report.contains("container worker gets HTTP_PROXY") && !report.contains("password"), "{report}");
+}
+
+#[test]
+fn s3_listener_accepts_both_schemes_and_keeps_its_certificate_across_restarts() {
+    let origin = Backend::start("object");
+    let [state, shared] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let arguments =
+        ["--state-dir", state.path().to_str().unwrap(), "--s3-cert-dir", shared.path().to_str().unwrap()];
+    let mut client_config = None;
+    for _ in 0..2 {
+        let sidecar = Sidecar::start(&arguments);
+        sidecar.write_config(&s3_config(sidecar.address.port(), origin.address, None));
+        sidecar.wait_ready();
+        let files: Vec<_> = shared.path().read_dir().unwrap().map(|file| file.unwrap().file_name()).collect();
+        assert_eq!(files, ["sidecar.crt"]);
+        let config = client_config.get_or_insert_with(|| {
+            let mut roots = RootCertStore::empty();
+            roots.add(CertificateDer::from_pem_file(shared.path().join("sidecar.crt")).unwrap()).unwrap();
+            let builder =
+                ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+            Arc::new(
+                builder
+                    .with_safe_default_protocol_versions()
+                    .unwrap()
+                    .with_root_certificates(roots)
+                    .with_no_client_auth(),
+            )
+        });
+        let session = ClientConnection::new(Arc::clone(config), sidecar.address.ip().into()).unwrap();
+        let mut client = StreamOwned::new(session, TcpStream::connect(sidecar.address).unwrap());
+        client.write_all(b"GET /lake/a HTTP/1.1\r\nHost: s3\r\nConnection: close\r\n\r\n").unwrap();
+        let mut response = String::new();
+        client.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("object"), "{response}");
+        assert_eq!(get(sidecar.address, "/lake/a"), Some((200, "object".to_owned())));
+    }
 }

@@ -38,7 +38,11 @@ async fn unmodified_client_writes_and_hits_cache() -> Result<()> {
         ns.apply(&[service, secret, mesh]).await?;
         ns.apply_policy(&s3).await?;
         let client = shell_pod("client", "trap exit TERM; sleep 3600 & wait");
-        ns.apply(&[minio(), client].map(with_injection_enabled)).await?;
+        let mut https_client = client.clone();
+        https_client["metadata"]["name"] = json!("https-client");
+        https_client["spec"]["containers"][0]["env"] =
+            json!([{"name": "AWS_ENDPOINT_URL_S3", "value": "https://127.0.0.1:15469"}]);
+        ns.apply(&[minio(), client, https_client].map(with_injection_enabled)).await?;
         ns.wait_for_pod_ready("minio").await?;
         ns.wait_for_pod_ready("client").await?;
 
@@ -54,7 +58,14 @@ async fn unmodified_client_writes_and_hits_cache() -> Result<()> {
 {CURL} -o /tmp/copy $AWS_ENDPOINT_URL_S3/data/copy
 seq {OBJECT_LINES} | cmp - /tmp/copy"
         );
-        ns.exec("client", &["sh", "-ec", &copy]).await.map(drop)
+        ns.exec("client", &["sh", "-ec", &copy]).await?;
+
+        ns.wait_for_pod_ready("https-client").await?;
+        let read = format!(
+            "{CURL} --cacert ${{SSL_CERT_DIR##*:}}/sidecar.crt -o /tmp/copy $AWS_ENDPOINT_URL_S3/data/copy
+seq {OBJECT_LINES} | cmp - /tmp/copy"
+        );
+        ns.exec("https-client", &["sh", "-ec", &read]).await.map(drop)
     })
     .await
 }
@@ -74,7 +85,7 @@ async fn env_from_keeps_its_endpoint_and_keys() -> Result<()> {
         ns.apply_policy(&s3).await?;
         let own = "http://own.invalid";
         for (name, data, expected) in [
-            ("cached", json!({"COLOR": "blue"}), "http://127.0.0.1:15469"),
+            ("cached", json!({"HTTP_PROXY": "http://proxy.invalid"}), "http://127.0.0.1:15469"),
             ("general", json!({"AWS_ENDPOINT_URL": own}), own),
             (
                 "specific",
@@ -97,7 +108,10 @@ async fn env_from_keeps_its_endpoint_and_keys() -> Result<()> {
         eventually(Duration::from_secs(60), "the sidecar signs with the container's keys", async || {
             ns.exec("cached", &["sh", "-c", write]).await.map(|_| Some(()))
         })
-        .await
+        .await?;
+        let status = ns.exec("cached", &["curl", "-fsS", "http://127.0.0.1:15470/status"]).await?;
+        ensure!(status.contains("gets HTTP_PROXY from envFrom"), "{status}");
+        Ok(())
     })
     .await
 }

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Volumes that an injection may add.
-pub const INJECTED_VOLUMES: [&str; 8] = [
+pub const INJECTED_VOLUMES: [&str; 9] = [
     volumes::CONFIG,
     volumes::TOKEN,
     volumes::STATE,
@@ -26,6 +26,7 @@ pub const INJECTED_VOLUMES: [&str; 8] = [
     volumes::FILES,
     volumes::FILE_SOURCES,
     volumes::CREDENTIALS,
+    volumes::S3_CERTIFICATE,
     volumes::CACHE,
 ];
 

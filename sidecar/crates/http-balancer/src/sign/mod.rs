@@ -28,6 +28,7 @@ use aws_sigv4::{
 use crds::{
     config::{AwsSigv4, HttpListener},
     diagnosis::{Code, SidecarProblem},
+    names::S3_LISTENER,
 };
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use sha2::{Digest, Sha256};
@@ -38,7 +39,7 @@ use sidecar_http_types::{
     reply::Rejection,
 };
 use sidecar_net::dns::SystemDns;
-use sidecar_s3_cache::credentials::{CredentialsEndpoint, Principal, SigningCredentials};
+use sidecar_s3_cache::credentials::{CredentialsEndpoint, EnvFrom, Principal, SigningCredentials};
 
 use self::{addressing::S3Endpoints, regions::BucketRegions};
 pub(super) use self::{addressing::SignedAddress, fill_key::FillKey, regions::Destination};
@@ -86,6 +87,8 @@ pub(super) struct SiteSigners {
     is_pod_endpoint: bool,
     /// Whether the listener's cache serves other pods, which sign for themselves.
     has_readers: bool,
+    /// The variables of the pod's containers that conflict with this listener.
+    client_conflicts: Vec<Problem>,
 }
 
 #[derive(Debug)]
@@ -159,9 +162,12 @@ impl SiteSigners {
             return Err(problems);
         }
         let group = listener.cache.as_ref().and_then(|cache| cache.group.as_ref());
+        let is_pod_endpoint =
+            signers.iter().filter(|site| site.signer.is_pod()).count() == listener.sites.len();
+        let is_shorthand = is_pod_endpoint && listener.name == S3_LISTENER;
         Ok(Self {
-            is_pod_endpoint: signers.iter().filter(|site| site.signer.is_pod()).count()
-                == listener.sites.len(),
+            is_pod_endpoint,
+            client_conflicts: if is_shorthand { EnvFrom::from_process().conflicts() } else { Vec::new() },
             has_readers: group.is_some_and(|group| !group.readers.is_empty()),
             sites: signers,
             fill: None,
@@ -178,13 +184,16 @@ impl SiteSigners {
         self.is_pod_endpoint && self.sites.iter().all(|site| site.signer.credentials.current().is_none())
     }
 
-    /// Returns an error if a site cannot sign as the pod.
-    pub(super) fn problem(&self, subject: &str) -> Option<SidecarProblem> {
+    /// Returns an error if a site cannot sign as the pod, and a warning for each conflict with a container.
+    pub(super) fn problems(&self, subject: &str) -> Vec<SidecarProblem> {
         let signers = self.sites.iter().map(|site| &site.signer);
-        let problem = signers
+        let failure = signers
             .filter(|signer| signer.is_pod() && (!self.has_readers || signer.credentials.has_identity()))
-            .find_map(|signer| Some(signer.explain(&signer.credentials.failure()?)))?;
-        Some(problem.into_status(Code::CredentialsUnavailable, subject))
+            .find_map(|signer| Some(signer.explain(&signer.credentials.failure()?)))
+            .map(|problem| problem.into_status(Code::CredentialsUnavailable, subject));
+        let conflicts = self.client_conflicts.iter().cloned();
+        let conflicts = conflicts.map(|problem| problem.into_status(Code::S3ClientConflict, subject));
+        failure.into_iter().chain(conflicts).collect()
     }
 
     /// Returns the site's signer, or `None` if its requests are forwarded without signing.

@@ -5,6 +5,7 @@
 
 mod clock;
 mod endpoint;
+mod env_from;
 mod environment;
 pub(crate) mod http;
 pub(crate) mod keys;
@@ -17,6 +18,7 @@ mod web_identity;
 
 pub(crate) use self::environment::EnvironmentCredentials;
 pub use self::{
+    env_from::EnvFrom,
     principal::Principal,
     refresh::RefreshingCredentials,
     signing::SigningCredentials,

@@ -18,7 +18,7 @@ use aws_sdk_sts::{
 use crds::{format_error_chain, names::aws};
 
 use super::{
-    Principal,
+    EnvFrom, Principal,
     clock::ClockSkewTracker,
     http::{self, TrustRoots},
     sts_endpoint,
@@ -30,15 +30,14 @@ const ROLE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns `None` if the environment names no identity, or only the sidecar's own endpoint.
 pub(super) fn provider_from_environment(default_region: &str) -> Option<SharedCredentialsProvider> {
-    let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
-    // The injector passes on the keys in an application's `envFrom` under names that other listeners ignore.
-    if let Some(key) = variable("SIDECAR_APP_AWS_ACCESS_KEY_ID")
-        && let Some(secret) = variable("SIDECAR_APP_AWS_SECRET_ACCESS_KEY")
-    {
-        let token = variable("SIDECAR_APP_AWS_SESSION_TOKEN");
+    let env_from = EnvFrom::from_process();
+    let imported = |name| env_from.identity_variable(name).map(str::to_owned);
+    let variable = |name| imported(name).or_else(|| env::var(name).ok().filter(|value| !value.is_empty()));
+    if let Some((key, secret)) = imported("AWS_ACCESS_KEY_ID").zip(imported("AWS_SECRET_ACCESS_KEY")) {
+        let token = imported("AWS_SESSION_TOKEN");
         return Some(SharedCredentialsProvider::new(Credentials::new(key, secret, token, None, "sidecar")));
     }
-    if variable("AWS_ACCESS_KEY_ID").is_some() {
+    if env::var("AWS_ACCESS_KEY_ID").is_ok_and(|key| !key.is_empty()) {
         return Some(SharedCredentialsProvider::new(EnvironmentVariableCredentialsProvider::new()));
     }
     let region = variable("AWS_REGION").unwrap_or_else(|| default_region.to_owned());

@@ -237,9 +237,74 @@ fn containers_share_listener_only_if_env_from_gives_them_same_keys() {
             ["app", "same", "other", "plain"].map(|name| env(name).contains(URL)),
             [true, true, false, false]
         );
-        assert!(env("sidecar").contains("SIDECAR_APP_AWS_ACCESS_KEY_ID"));
+        assert!(env("sidecar").contains("SIDECAR_APP_app_0_AWS_ACCESS_KEY_ID"));
         assert_eq!(aws_variables(&actual, "sidecar")["AWS_ROLE_ARN"], IRSA[0].1);
         assert_eq!(without_sidecar(&actual), run_eks_webhook(original.clone(), IRSA));
+    }
+}
+
+#[test]
+fn sidecar_gets_variables_of_env_from_that_container_does_not_override() {
+    let token = |name, audience| json!({"name": name, "projected": {"sources": [{"serviceAccountToken": {"audience": audience}}]}});
+    let mut original = pod(&[]);
+    original["spec"]["volumes"] = json!([token("aws", "sts.amazonaws.com"), token("vault", "vault")]);
+    original["spec"]["containers"] = json!([{
+        "name": "app",
+        "envFrom": [{"prefix": "DB_", "secretRef": {"name": "db"}}, {"configMapRef": {"name": "settings"}}],
+        "env": to_env(&[("NO_PROXY", "localhost")]),
+        "volumeMounts": [{"name": "aws", "mountPath": "/aws"}, {"name": "vault", "mountPath": "/vault"}],
+    }]);
+    for (policies, signs_as_container) in [(s3_policy(json!({})), true), (secret_policy(), false)] {
+        let actual = inject_pod(&original, &policies, NATIVE);
+        let sidecar = container(&actual, "sidecar");
+        for (key, expected) in [
+            ("HTTP_PROXY", true),
+            ("NO_PROXY", false),
+            ("AWS_PROFILE", signs_as_container),
+            ("AWS_ROLE_ARN", signs_as_container),
+        ] {
+            let entry = json!({
+                "name": format!("SIDECAR_APP_app_1_{key}"),
+                "valueFrom": {"configMapKeyRef": {"name": "settings", "key": key, "optional": true}},
+            });
+            assert_eq!(sidecar["env"].as_array().unwrap().contains(&entry), expected, "{key}");
+        }
+        let mounts = sidecar["volumeMounts"].to_string();
+        assert_eq!((mounts.contains("/aws"), mounts.contains("/vault")), (signs_as_container, false));
+        assert_eq!(inject_pod(&actual, &policies, NATIVE), actual);
+        assert_eq!(without_sidecar(&actual), original);
+    }
+}
+
+#[test]
+fn container_that_asks_for_https_trusts_sidecar() {
+    const DIRECTORY: &str = "/var/run/sidecar-s3-certificate";
+    let https = (ENDPOINT, "https://127.0.0.1:15469");
+    let mut original = pod(&[]);
+    original["spec"]["containers"] = json!([{"name": "go", "env": to_env(&[https])}, {"name": "python"}]);
+    for actual in admit_in_any_order(&original, &s3_policy(json!({})), IRSA) {
+        let has_directory = |name, list| container(&actual, name)[list].to_string().contains(DIRECTORY);
+        for list in ["env", "volumeMounts"] {
+            assert_eq!(
+                ["go", "sidecar", "python"].map(|name| has_directory(name, list)),
+                [true, true, false]
+            );
+        }
+        assert!(actual["spec"]["volumes"].to_string().contains("sidecar-s3-certificate"));
+        assert_eq!(["go", "python"].map(|name| aws_variables(&actual, name)[ENDPOINT]), [https.1, URL]);
+        assert_eq!(without_sidecar(&actual), run_eks_webhook(original.clone(), IRSA));
+    }
+    for (own, expected) in [
+        (("AWS_CA_BUNDLE", "/ca.pem"), Some("remove its AWS_CA_BUNDLE")),
+        (("SSL_CERT_DIR", "/ca"), Some("add /var/run/sidecar-s3-certificate to its SSL_CERT_DIR")),
+        (("SSL_CERT_DIR", "/ca:/var/run/sidecar-s3-certificate"), None),
+    ] {
+        original["spec"]["containers"][0]["env"] = to_env(&[https, own]).into();
+        let InjectDecision::Inject { warnings, .. } = decide(&original, &secret_policy(), NATIVE) else {
+            panic!()
+        };
+        let expected = expected.map(|remedy| format!("container go will not trust spec.s3: {remedy}"));
+        assert_eq!(warnings, Vec::from_iter(expected));
     }
 }
 

@@ -212,7 +212,9 @@ impl ListenerStatus for Listener {
         if let Some(routes) = filters.routes() {
             problems.extend(routes.problems(self.diagnosis.subject()));
         }
-        problems.extend(filters.signers().and_then(|signers| signers.problem(self.diagnosis.subject())));
+        if let Some(signers) = filters.signers() {
+            problems.extend(signers.problems(self.diagnosis.subject()));
+        }
         problems.extend(filters.fill_key().and_then(|key| key.problem()));
         problems.extend(filters.cache_group().and_then(|group| group.problem()));
         problems

@@ -1,0 +1,128 @@
+//! The variables that the application's containers get from `envFrom`, as the injector passes them on.
+
+use std::{collections::BTreeMap, env};
+
+use crds::s3_clients::{
+    ImportedVariable, KEY_VARIABLES, NO_PROXY_VARIABLES, PROFILE_VARIABLES, PROXY_VARIABLES, exempts_listener,
+};
+use sidecar_base::problem::Problem;
+
+/// The variables by container. It does not implement `Debug`, because the values include secrets.
+#[derive(Default)]
+pub struct EnvFrom(BTreeMap<String, ContainerVariables>);
+
+/// Each variable's value, and the index of the source that it is from.
+#[derive(Default)]
+struct ContainerVariables(BTreeMap<String, (usize, String)>);
+
+impl EnvFrom {
+    pub fn from_process() -> Self {
+        Self::new(
+            env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok())),
+        )
+    }
+
+    fn new(environment: impl Iterator<Item = (String, String)>) -> Self {
+        let mut imported = Self::default();
+        for (name, value) in environment {
+            let Some(ImportedVariable { container, source, name }) = ImportedVariable::parse(&name) else {
+                continue;
+            };
+            let ContainerVariables(variables) = imported.0.entry(container.to_owned()).or_default();
+            if variables.get(name).is_none_or(|(other_source, _)| *other_source < source) {
+                variables.insert(name.to_owned(), (source, value));
+            }
+        }
+        imported
+    }
+
+    /// Returns a variable of the AWS identity. The injector passes on those of one container only.
+    pub(super) fn identity_variable(&self, name: &str) -> Option<&str> {
+        self.0.values().find_map(|variables| variables.get(name))
+    }
+
+    /// Returns a problem for each container that would have bypassed the listener if it had these variables in
+    /// its `env`. The problems never show a value, because a proxy's URL may have a password.
+    pub fn conflicts(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for (container, variables) in &self.0 {
+            let is_exempt =
+                variables.find(&NO_PROXY_VARIABLES).is_some_and(|(_, hosts)| exempts_listener(hosts));
+            if let Some((proxy, _)) = variables.find(&PROXY_VARIABLES).filter(|_| !is_exempt) {
+                problems.push(Problem::new(
+                    format!(
+                        "container {container} gets {proxy} from envFrom, so its S3 calls for 127.0.0.1 may go to \
+                         that proxy and fail"
+                    ),
+                    format!("add 127.0.0.1 to its NO_PROXY, or move {proxy} to env to bypass the cache"),
+                ));
+            }
+            let has_keys = variables.find(&KEY_VARIABLES).is_some();
+            if let Some((profile, _)) = variables.find(&PROFILE_VARIABLES).filter(|_| !has_keys) {
+                problems.push(Problem::new(
+                    format!(
+                        "container {container} gets {profile} from envFrom, but its S3 calls are signed as the \
+                         pod instead"
+                    ),
+                    format!("set s3.credentialsSecret, or move {profile} to env to bypass the cache"),
+                ));
+            }
+        }
+        problems
+    }
+}
+
+impl ContainerVariables {
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+    }
+
+    /// Returns the first of these variables that has a value, along with that value.
+    fn find(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
+        names.iter().find_map(|name| Some((*name, self.get(name)?)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn env_from(variables: &[(&str, usize, &str, &str)]) -> EnvFrom {
+        EnvFrom::new(variables.iter().map(|&(container, source, name, value)| {
+            (ImportedVariable { container, source, name }.to_string(), value.to_owned())
+        }))
+    }
+
+    #[test]
+    fn last_source_takes_precedence() {
+        let role = |source, value| ("my-app", source, "AWS_ROLE_ARN", value);
+        for (variables, expected) in [
+            ([role(2, "a"), role(10, "b")], Some("b")),
+            ([role(10, "b"), role(2, "a")], Some("b")),
+            ([role(0, "a"), role(1, "")], None),
+        ] {
+            assert_eq!(env_from(&variables).identity_variable("AWS_ROLE_ARN"), expected);
+        }
+    }
+
+    #[test]
+    fn conflict_names_container_and_variable_but_no_value() {
+        let proxy = ("app", 0, "HTTP_PROXY", "http://user:secret@proxy.invalid");
+        let profile = ("app", 0, "AWS_PROFILE", "secret");
+        for (variables, expected) in [
+            (vec![proxy], Some("container app gets HTTP_PROXY")),
+            (vec![proxy, ("app", 1, "NO_PROXY", "localhost")], Some("container app gets HTTP_PROXY")),
+            (vec![proxy, ("other", 0, "NO_PROXY", "*")], Some("container app gets HTTP_PROXY")),
+            (vec![proxy, ("app", 1, "no_proxy", "localhost, 127.0.0.1")], None),
+            (vec![proxy, ("app", 1, "HTTP_PROXY", "")], None),
+            (vec![profile], Some("container app gets AWS_PROFILE")),
+            (vec![profile, ("app", 1, "AWS_ACCESS_KEY_ID", "key")], None),
+        ] {
+            let problems: Vec<_> = env_from(&variables).conflicts().iter().map(ToString::to_string).collect();
+            assert_eq!(problems.len(), usize::from(expected.is_some()), "{variables:?}");
+            for (problem, expected) in problems.iter().zip(expected) {
+                assert!(problem.starts_with(expected) && !problem.contains("secret"), "{problem}");
+            }
+        }
+    }
+}
