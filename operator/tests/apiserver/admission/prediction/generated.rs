@@ -12,7 +12,9 @@ use operator_injection::resolve::deleted::LastAppliedConfig;
 use serde_json::{Value, json};
 use testkit::eventually;
 
-use super::{apply, capture, check_file, deploy, policy, replica, schema_edits::mutate};
+use super::{
+    REJECTED, apply, capture, check_file, deploy, policy, replica, schema_edits::mutate, wait_for_warning,
+};
 use crate::support::{WAIT_TIMEOUT, find_condition};
 
 const DEFAULT_EDITS: u64 = 4;
@@ -44,6 +46,8 @@ async fn predictions_match_the_cluster() -> Result<()> {
     let ns = &deploy("generated", base_spec()).await?;
     let base = policy("web", base_spec());
     let before = apply_and_observe(ns, &base).await?;
+    // The webhook predicts nothing for a pod that its watch has not seen yet.
+    wait_for_warning(ns, "delete", &base, REJECTED).await?;
     for seed in (first_seed..).take(usize::try_from(read("PREDICTION_EDITS", DEFAULT_EDITS)?)?) {
         let edited = generate_edit(ns, &base, seed).await?;
         let report: Value = serde_json::from_str(&check_file(ns, &edited, &["-o", "json"]).await?.stdout)?;
@@ -83,11 +87,13 @@ async fn dry_run(ns: &Namespace, verb: &str, object: &Value) -> Result<e2e::Comm
     ns.kubectl(&[verb, "--dry-run=server", "-o", "json", "-f", "-"], &object.to_string()).await
 }
 
-/// Returns the webhook's warnings. A busy machine can make it run out of time.
+/// Returns the webhook's warnings. A busy machine can make it run out of time, also while it fetches the pod.
 async fn fetch_warnings(ns: &Namespace, edited: &Value) -> Result<String> {
     eventually(WAIT_TIMEOUT, "the webhook finishes its prediction", async || {
         let warnings = dry_run(ns, "apply", edited).await?.require_success()?.stderr;
-        Ok((!warnings.contains("could not predict")).then_some(warnings))
+        let is_incomplete =
+            warnings.contains("could not predict") || warnings.contains("workloads were checked");
+        Ok((!is_incomplete).then_some(warnings))
     })
     .await
 }
