@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     Backend,
-    check::{self, HealthCheckConfig},
+    check::{self, CheckBatches, HealthCheckConfig},
     subscribers::{CheckSubscriber, CheckSubscribers},
     watcher::{CheckObservers, HealthVerdict},
 };
@@ -33,7 +33,10 @@ static NEXT_SUBSCRIPTION_ID: AtomicU64 = AtomicU64::new(1);
 
 /// A registry of all running health checks, indexed by backend address.
 #[derive(Clone, Default)]
-pub struct HealthChecks(Arc<CheckRegistry>);
+pub struct HealthChecks {
+    registry: Arc<CheckRegistry>,
+    batches: Arc<CheckBatches>,
+}
 
 type ChecksByAddress = HashMap<Address, Vec<(CheckKey, Weak<RunningCheck>)>>;
 type CheckRegistry = Mutex<ChecksByAddress>;
@@ -80,7 +83,7 @@ impl HealthChecks {
             subscription_id: id,
             observers: observers.clone(),
         };
-        let mut running = lock_registry(&self.0);
+        let mut running = lock_registry(&self.registry);
         let checks = running.entry(key.address.clone()).or_default();
         let existing =
             checks.iter().filter(|(other, _)| *other == key).find_map(|(_, check)| check.upgrade());
@@ -94,8 +97,8 @@ impl HealthChecks {
                 subscribers.add(subscriber);
                 let check = Arc::new(RunningCheck {
                     address: key.address.clone(),
-                    registry: Arc::downgrade(&self.0),
-                    _task: key.clone().spawn(backend, &subscribers),
+                    registry: Arc::downgrade(&self.registry),
+                    _task: key.clone().spawn(backend, &subscribers, Arc::clone(&self.batches)),
                     subscribers,
                 });
                 checks.push((key, Arc::downgrade(&check)));
@@ -122,7 +125,12 @@ impl CheckKey {
     }
 
     /// Spawns the check loop, starting from the backend's current health status.
-    fn spawn<D>(self, backend: &Backend<D>, subscribers: &Arc<CheckSubscribers>) -> AbortOnDropHandle<()> {
+    fn spawn<D>(
+        self,
+        backend: &Backend<D>,
+        subscribers: &Arc<CheckSubscribers>,
+        batches: Arc<CheckBatches>,
+    ) -> AbortOnDropHandle<()> {
         let initial = backend.health();
         let tunnel = backend.tunnel.clone();
         let subscribers = Arc::clone(subscribers);
@@ -176,7 +184,7 @@ impl CheckKey {
                 subscribers.run_callbacks(&self.address, get, started.elapsed(), outcome.as_ref().copied());
                 outcome.map(drop)
             };
-            check::run_check_loop(&subscribers, config, initial, check).await;
+            check::run_check_loop(&subscribers, config, &batches, initial, check).await;
         }))
     }
 
@@ -342,10 +350,10 @@ mod tests {
         let other = balancer(&checks, "other", &address, "{interval: 2h, path: /}");
         serve_check().await;
         wait_until_up(&other).await;
-        assert_eq!(lock_registry(&checks.0)[&address].len(), 2);
+        assert_eq!(lock_registry(&checks.registry)[&address].len(), 2);
         drop((first, second, other));
         let stopped = async {
-            while !lock_registry(&checks.0).is_empty() {
+            while !lock_registry(&checks.registry).is_empty() {
                 tokio::task::yield_now().await;
             }
         };

@@ -1,11 +1,14 @@
 //! The health-check loop for one server.
 
-use std::{future::Future, sync::Arc, time::Duration};
+mod batches;
+
+use std::{future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use crds::config::{CheckSchedule, HealthCheck, ServerCheck};
 use sidecar_net::tls::TlsClient;
 use tokio::time::{Instant, sleep_until};
 
+pub(super) use self::batches::CheckBatches;
 use super::{
     HealthStatus,
     cause::CheckFailure,
@@ -122,8 +125,8 @@ impl HealthCheckConfig {
         }
     }
 
-    /// Returns the interval between checks, or `None` if only a failed request triggers the next one.
-    fn next_interval(&self, health: &HealthTracker, was_refused: bool) -> Option<Duration> {
+    /// Returns the range of the interval between checks, or `None` if only a failed request triggers the next one.
+    fn next_interval(&self, health: &HealthTracker, was_refused: bool) -> Option<RangeInclusive<Duration>> {
         if self.check_only_after_request_failure && health.is_up_without_failures() {
             return None;
         }
@@ -131,8 +134,8 @@ impl HealthCheckConfig {
             || health.status() == HealthStatus::Down(DownReason::Refused);
         let interval =
             if is_port_closed { self.interval.min(CHECK_INTERVAL_AFTER_REFUSAL) } else { self.interval };
-        let percent = fastrand::u32(100 - self.jitter_percent..=100 + self.jitter_percent);
-        Some((interval.saturating_mul(percent) / 100).max(MIN_CHECK_INTERVAL))
+        let scaled = |percent| (interval.saturating_mul(percent) / 100).max(MIN_CHECK_INTERVAL);
+        Some(scaled(100 - self.jitter_percent)..=scaled(100 + self.jitter_percent))
     }
 }
 
@@ -141,6 +144,7 @@ impl HealthCheckConfig {
 pub(super) async fn run_check_loop<C: Future<Output = Result<(), ProbeError>>>(
     subscribers: &CheckSubscribers,
     config: &HealthCheckConfig,
+    batches: &CheckBatches,
     initial: HealthStatus,
     check: impl Fn() -> C,
 ) {
@@ -199,7 +203,8 @@ pub(super) async fn run_check_loop<C: Future<Output = Result<(), ProbeError>>>(
             subscribers.report(verdict.clone()).await;
             reported = Some(verdict);
         }
-        let next = config.next_interval(&health, was_refused).map(|interval| started + interval);
+        let interval = config.next_interval(&health, was_refused);
+        let next = interval.map(|range| batches.schedule(started + *range.start()..=started + *range.end()));
         tokio::select! {
             () = sleep_until(next.unwrap_or(started)), if next.is_some() => {}
             () = subscribers.wait_for_check_request() => sleep_until(started + MIN_CHECK_INTERVAL).await,

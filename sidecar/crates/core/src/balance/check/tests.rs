@@ -62,8 +62,9 @@ async fn collect_reports_with(
     };
     let (subscribers, mut receiver) = subscribers(backend);
     let mut reported = Vec::new();
+    let batches = CheckBatches::default();
     tokio::select! {
-        () = run_check_loop(&subscribers, config, backend.health(), check) => {}
+        () = run_check_loop(&subscribers, config, &batches, backend.health(), check) => {}
         () = async {
             while reported.len() < count {
                 reported.push((receiver.recv().await.unwrap().verdict.health, start.elapsed()));
@@ -124,8 +125,9 @@ async fn health_check_fails_within_interval_plus_timeout() {
                 while receiver.recv().await.unwrap().verdict.health != failed {}
                 Instant::now() - end
             };
+            let batches = CheckBatches::default();
             tokio::select! {
-                () = run_check_loop(&subscribers, &config, HealthStatus::Unknown, check) => unreachable!(),
+                () = run_check_loop(&subscribers, &config, &batches, HealthStatus::Unknown, check) => unreachable!(),
                 after = down => after,
             }
         })
@@ -184,8 +186,9 @@ async fn health_check_wrong_role_skips_threshold() {
         }
         reported
     };
+    let batches = CheckBatches::default();
     let reported = tokio::select! {
-        () = run_check_loop(&subscribers, &config, HealthStatus::Unknown, check) => unreachable!(),
+        () = run_check_loop(&subscribers, &config, &batches, HealthStatus::Unknown, check) => unreachable!(),
         reported = reported => reported,
     };
     let other = HealthStatus::Down(DownReason::WrongRole);
@@ -345,9 +348,7 @@ fn health_check_interval_is_jittered() {
     let up = HealthTracker::new(HealthStatus::Up);
     for (jitter, min_ms, max_ms) in [(0, 5_000, 5_000), (10, 4_500, 5_500), (100, 100, 10_000)] {
         let config = check_config(|check| check.schedule.jitter_percent = jitter);
-        for _ in 0..200 {
-            let next = config.next_interval(&up, false).unwrap().as_millis();
-            assert!((min_ms..=max_ms).contains(&next), "{jitter} %: {next} ms");
-        }
+        let expected = Duration::from_millis(min_ms)..=Duration::from_millis(max_ms);
+        assert_eq!(config.next_interval(&up, false), Some(expected), "{jitter} %");
     }
 }
