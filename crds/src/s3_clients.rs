@@ -13,6 +13,9 @@ pub const PROXY_VARIABLES: [&str; 4] = ["http_proxy", "HTTP_PROXY", "all_proxy",
 /// The variables that list the hosts which need no proxy, in order of precedence.
 pub const NO_PROXY_VARIABLES: [&str; 2] = ["no_proxy", "NO_PROXY"];
 
+/// Set in the sidecar if every container bypasses the listener, which then needs no identity.
+pub const BYPASSED_VARIABLE: &str = "SIDECAR_S3_BYPASSED";
+
 const IMPORTED_PREFIX: &str = "SIDECAR_APP_";
 
 /// Returns `true` if clients with this value of `NO_PROXY` call the listener directly.

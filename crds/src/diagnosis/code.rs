@@ -75,7 +75,7 @@ codes! {
         ClientErrors: Warning, "requests-fail", "rejects requests";
         CallsAbandoned: Warning, "requests-fail", "does not respond in time";
         ConnectionsRefused: Warning, "connection-refused", "refuses or drops connections";
-        S3ClientConflict: Warning, "requests-fail", "conflicts with a container's variables";
+        S3ClientConflict: Warning, "requests-fail", "conflicts with the policy's s3";
         CacheMisses: Warning, "responses-are-not-cached", "rarely hits";
         StoreCommandRefused: Warning, "the-key-value-store", "refuses Redis commands";
         StoreErrors: Warning, "the-key-value-store", "answers with errors";

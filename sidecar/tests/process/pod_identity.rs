@@ -56,6 +56,24 @@ fn missing_pod_identity_is_explained_and_never_replaced_by_the_node() {
 }
 
 #[test]
+fn pod_that_bypasses_listener_needs_no_identity() {
+    let origin = Backend::start("object");
+    let variables = [
+        ("SIDECAR_S3_BYPASSED", "true"),
+        ("AWS_ACCESS_KEY_ID", ""),
+        ("AWS_ROLE_ARN", ""),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", ""),
+        ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", ""),
+    ];
+    let signing = json!({"region": "eu-west-1", "asPod": true});
+    let sidecar = Sidecar::with_env(&variables, |port| s3_config(port, origin.address, Some(signing)));
+    let (_, report) = get(sidecar.admin_address, "/status").unwrap();
+    assert!(!report.contains("CredentialsUnavailable"), "{report}");
+    let (status, body) = get(sidecar.address, "/lake/a").unwrap();
+    assert!(status == 403 && body.contains("IRSA"), "{body}");
+}
+
+#[test]
 fn env_from_provides_role_and_its_conflicts_are_reported() {
     let origin = Backend::start("object");
     let sts = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -85,7 +103,7 @@ fn env_from_provides_role_and_its_conflicts_are_reported() {
             .map(|(_, report)| report)
             .filter(|report| report.contains("S3ClientConflict"))
     });
-    assert!(report.contains("container worker gets HTTP_PROXY") && !report.contains("password"), "{report}");
+    assert!(report.contains("HTTP_PROXY of container worker") && !report.contains("password"), "{report}");
 }
 
 #[test]
@@ -94,10 +112,11 @@ fn s3_listener_accepts_both_schemes_and_keeps_its_certificate_across_restarts() 
     let [state, shared] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let arguments =
         ["--state-dir", state.path().to_str().unwrap(), "--s3-cert-dir", shared.path().to_str().unwrap()];
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let mut client_config = None;
     for _ in 0..2 {
         let sidecar = Sidecar::start(&arguments);
-        sidecar.write_config(&s3_config(sidecar.address.port(), origin.address, None));
+        sidecar.write_config(&s3_config(address.port(), origin.address, None));
         sidecar.wait_ready();
         let files: Vec<_> = shared.path().read_dir().unwrap().map(|file| file.unwrap().file_name()).collect();
         assert_eq!(files, ["sidecar.crt"]);
@@ -114,12 +133,12 @@ fn s3_listener_accepts_both_schemes_and_keeps_its_certificate_across_restarts() 
                     .with_no_client_auth(),
             )
         });
-        let session = ClientConnection::new(Arc::clone(config), sidecar.address.ip().into()).unwrap();
-        let mut client = StreamOwned::new(session, TcpStream::connect(sidecar.address).unwrap());
+        let session = ClientConnection::new(Arc::clone(config), address.ip().into()).unwrap();
+        let mut client = StreamOwned::new(session, TcpStream::connect(address).unwrap());
         client.write_all(b"GET /lake/a HTTP/1.1\r\nHost: s3\r\nConnection: close\r\n\r\n").unwrap();
         let mut response = String::new();
         client.read_to_string(&mut response).unwrap();
         assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("object"), "{response}");
-        assert_eq!(get(sidecar.address, "/lake/a"), Some((200, "object".to_owned())));
+        assert_eq!(get(address, "/lake/a"), Some((200, "object".to_owned())));
     }
 }

@@ -86,6 +86,9 @@ pub(super) fn configure(
             sidecar_variables.extend(container.import_into_sidecar(&names));
         }
     }
+    if applications.iter().all(|container| container.find_obstacle(s3, signer).is_some()) {
+        sidecar_variables.push(variable(s3_clients::BYPASSED_VARIABLE, "true"));
+    }
     if serves_https {
         sidecar_variables.push(variable(volumes::S3_CERTIFICATE_VARIABLE, volumes::S3_CERTIFICATE_PATH));
         sidecar_mounts.push(certificate_mount(false));

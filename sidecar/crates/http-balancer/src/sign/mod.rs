@@ -9,7 +9,7 @@ mod regions;
 
 use std::{
     borrow::Cow,
-    fmt,
+    env, fmt,
     sync::{
         Arc,
         atomic::{AtomicI64, Ordering::Relaxed},
@@ -29,6 +29,7 @@ use crds::{
     config::{AwsSigv4, HttpListener},
     diagnosis::{Code, SidecarProblem},
     names::S3_LISTENER,
+    s3_clients::BYPASSED_VARIABLE,
 };
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use sha2::{Digest, Sha256};
@@ -85,10 +86,10 @@ pub(super) struct SiteSigners {
     /// The signer of a [`FillKey`], which applies to every site and keeps the client's host.
     fill: Option<Arc<Sigv4Signer>>,
     is_pod_endpoint: bool,
-    /// Whether the listener's cache serves other pods, which sign for themselves.
-    has_readers: bool,
+    /// Set if no container uses the listener, or if its cache serves other pods, which sign for themselves.
+    may_lack_identity: bool,
     /// The variables of the pod's containers that conflict with this listener.
-    client_conflicts: Vec<Problem>,
+    client_conflicts: Vec<SidecarProblem>,
 }
 
 #[derive(Debug)]
@@ -168,7 +169,8 @@ impl SiteSigners {
         Ok(Self {
             is_pod_endpoint,
             client_conflicts: if is_shorthand { EnvFrom::from_process().conflicts() } else { Vec::new() },
-            has_readers: group.is_some_and(|group| !group.readers.is_empty()),
+            may_lack_identity: group.is_some_and(|group| !group.readers.is_empty())
+                || is_shorthand && env::var_os(BYPASSED_VARIABLE).is_some(),
             sites: signers,
             fill: None,
         })
@@ -188,12 +190,12 @@ impl SiteSigners {
     pub(super) fn problems(&self, subject: &str) -> Vec<SidecarProblem> {
         let signers = self.sites.iter().map(|site| &site.signer);
         let failure = signers
-            .filter(|signer| signer.is_pod() && (!self.has_readers || signer.credentials.has_identity()))
+            .filter(|signer| {
+                signer.is_pod() && (!self.may_lack_identity || signer.credentials.has_identity())
+            })
             .find_map(|signer| Some(signer.explain(&signer.credentials.failure()?)))
             .map(|problem| problem.into_status(Code::CredentialsUnavailable, subject));
-        let conflicts = self.client_conflicts.iter().cloned();
-        let conflicts = conflicts.map(|problem| problem.into_status(Code::S3ClientConflict, subject));
-        failure.into_iter().chain(conflicts).collect()
+        failure.into_iter().chain(self.client_conflicts.iter().cloned()).collect()
     }
 
     /// Returns the site's signer, or `None` if its requests are forwarded without signing.

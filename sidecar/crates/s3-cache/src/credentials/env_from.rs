@@ -2,10 +2,13 @@
 
 use std::{collections::BTreeMap, env};
 
-use crds::s3_clients::{
-    ImportedVariable, KEY_VARIABLES, NO_PROXY_VARIABLES, PROFILE_VARIABLES, PROXY_VARIABLES, exempts_listener,
+use crds::{
+    diagnosis::{Code, SidecarProblem},
+    s3_clients::{
+        ImportedVariable, KEY_VARIABLES, NO_PROXY_VARIABLES, PROFILE_VARIABLES, PROXY_VARIABLES,
+        exempts_listener,
+    },
 };
-use sidecar_base::problem::Problem;
 
 /// The variables by container. It does not implement `Debug`, because the values include secrets.
 #[derive(Default)]
@@ -43,29 +46,27 @@ impl EnvFrom {
 
     /// Returns a problem for each container that would have bypassed the listener if it had these variables in
     /// its `env`. The problems never show a value, because a proxy's URL may have a password.
-    pub fn conflicts(&self) -> Vec<Problem> {
+    pub fn conflicts(&self) -> Vec<SidecarProblem> {
         let mut problems = Vec::new();
         for (container, variables) in &self.0 {
+            let conflict = |name, effect, remedy| {
+                SidecarProblem::new(
+                    Code::S3ClientConflict,
+                    format!("{name} of container {container}"),
+                    format!("container {container} gets {name} from envFrom, {effect}"),
+                    format!("{remedy}, or move {name} to env to bypass the cache"),
+                )
+            };
             let is_exempt =
                 variables.find(&NO_PROXY_VARIABLES).is_some_and(|(_, hosts)| exempts_listener(hosts));
             if let Some((proxy, _)) = variables.find(&PROXY_VARIABLES).filter(|_| !is_exempt) {
-                problems.push(Problem::new(
-                    format!(
-                        "container {container} gets {proxy} from envFrom, so its S3 calls for 127.0.0.1 may go to \
-                         that proxy and fail"
-                    ),
-                    format!("add 127.0.0.1 to its NO_PROXY, or move {proxy} to env to bypass the cache"),
-                ));
+                let effect = "so its S3 calls for 127.0.0.1 may go to that proxy and fail";
+                problems.push(conflict(proxy, effect, "add 127.0.0.1 to its NO_PROXY"));
             }
             let has_keys = variables.find(&KEY_VARIABLES).is_some();
             if let Some((profile, _)) = variables.find(&PROFILE_VARIABLES).filter(|_| !has_keys) {
-                problems.push(Problem::new(
-                    format!(
-                        "container {container} gets {profile} from envFrom, but its S3 calls are signed as the \
-                         pod instead"
-                    ),
-                    format!("set s3.credentialsSecret, or move {profile} to env to bypass the cache"),
-                ));
+                let effect = "but its S3 calls are signed as the pod instead";
+                problems.push(conflict(profile, effect, "set s3.credentialsSecret"));
             }
         }
         problems

@@ -216,6 +216,8 @@ fn container_that_could_break_is_left_alone_with_warning() {
             panic!("{app}")
         };
         let actual = inject_pod(&original, &policies, NATIVE);
+        let is_bypassed = container(&actual, "sidecar")["env"].to_string().contains("SIDECAR_S3_BYPASSED");
+        assert_eq!(is_bypassed, warning.is_some(), "{app}");
         match warning {
             Some(warning) => {
                 assert!(warnings[0].contains(warning) && *container(&actual, "app") == app, "{app}")
