@@ -317,7 +317,7 @@ test-conformance: test-images ## Run the Gateway API mesh conformance tests on a
 .PHONY: test-versions
 test-versions: test-images ## Test older sidecars, an upgrade and a rollback with earlier commits (not in `test-all`; builds them once)
 	previous=$$(e2e/previous/build); PROPTEST_CASES=24 \
-		OLDER_SIDECARS=$$previous/fe2a9d1/sidecar:$$previous/e50d4669/sidecar:$$previous/32fdf83f/sidecar \
+		OLDER_SIDECARS=$$previous/fe2a9d1/sidecar:$$previous/e50d4669/sidecar:$$previous/32fdf83f/sidecar:$$previous/c1ee8cce/sidecar \
 		$(CARGO) test --workspace --lib sidecars_load_every_accepted_policy
 	OLD_SIDECAR=$$(e2e/previous/build)/32fdf83f/sidecar $(REDIS_PYTHON) e2e/tests/redis_clients/check.py $(DEBUG)/sidecar upgrade
 	OLD_SIDECAR=$$(e2e/previous/build)/c1ee8cce/sidecar $(REDIS_PYTHON) e2e/tests/redis_clients/check.py $(DEBUG)/sidecar rollout

@@ -20,7 +20,7 @@ use kube::{
 use serde_json::json;
 use testkit::{eventually, tool_path_from_script};
 
-const PREVIOUS_VERSION: &str = "32fdf83f";
+const PREVIOUS_VERSION: &str = "c1ee8cce";
 const PREVIOUS_DEPLOYMENT: &str = "sidecar-operator-previous";
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(120);
 

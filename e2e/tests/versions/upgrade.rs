@@ -18,6 +18,8 @@ use testkit::manifests::LOAD_REPORT_PORT;
 
 use crate::{PREVIOUS_VERSION, load_previous_versions, storage::Storage};
 
+/// A version whose sidecars read `sidecar.v6.yaml`.
+const CONFIG_V6_VERSION: &str = "32fdf83f";
 /// A version whose sidecars use only the mesh's tunnel port.
 const TUNNEL_PORT_VERSION: &str = "e50d4669";
 const NEW_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -30,6 +32,11 @@ async fn strict_upgrade_and_rollback_fail_no_request() -> Result<()> {
 #[tokio::test]
 async fn permissive_upgrade_and_rollback_fail_no_request() -> Result<()> {
     run(PREVIOUS_VERSION, MeshMode::Permissive, MeshCapture::Transparent).await
+}
+
+#[tokio::test]
+async fn upgrade_and_rollback_across_two_versions_fail_no_request() -> Result<()> {
+    run(CONFIG_V6_VERSION, MeshMode::Strict, MeshCapture::Transparent).await
 }
 
 #[tokio::test]
