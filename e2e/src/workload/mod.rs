@@ -5,13 +5,15 @@
 //! request, `beat` writes and reads heartbeats in the key-value store, and `sleep` waits. `webhook` mutates
 //! pods like a third-party webhook, and `mesh` is the proxy that it can inject. `echo` and `call` serve the
 //! Gateway API conformance tests, and `sts` exchanges tokens for credentials. `protocols` serves HTTP, gRPC and
-//! TCP, `send` calls each of several URLs once, and `stall` holds many unfinished requests.
+//! TCP, `send` calls each of several URLs once, `stall` holds many unfinished requests, and `idle` many
+//! idle connections.
 
 mod beat;
 mod client;
 mod echo;
 mod get;
 mod grpc;
+mod idle;
 mod load;
 mod mesh;
 mod protocols;
@@ -54,6 +56,8 @@ pub enum Workload {
     Send(send::SendArgs),
     /// Keep many requests with large, unfinished headers open, which takes memory in a proxy.
     Stall(stall::StallArgs),
+    /// Keep many idle connections to Redis, use one every second, and print each result.
+    Idle(idle::IdleArgs),
     /// Periodically write this pod's heartbeat key, and record when the keys of other pods change.
     Beat(beat::HeartbeatArgs),
     /// Wait for a signal, or for the given duration.
@@ -85,6 +89,9 @@ impl Workload {
             Self::Stall(stall) => {
                 stop.run_until_cancelled(stall.run()).await;
                 Ok(ExitCode::SUCCESS)
+            }
+            Self::Idle(idle) => {
+                stop.run_until_cancelled(idle.run()).await.transpose().map(|_| ExitCode::SUCCESS)
             }
             Self::Beat(beat) => beat.run(stop).await.map(|()| ExitCode::SUCCESS),
             Self::Sleep { duration: None } => {

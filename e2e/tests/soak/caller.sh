@@ -1,8 +1,8 @@
 # shellcheck shell=busybox
 # Calls every part from the time that /tmp/start exists until /tmp/stop does, without retrying any request.
 #
-# Prints lines of `UNIX-TIME PART OUTCOME DETAIL`. The outcome is `ok`, `failed` for an error, `stale` for a missed
-# write of another pod, or `wrong` for a response that no fault excuses.
+# Prints lines of `UNIX-TIME PART OUTCOME DETAIL`. The outcome is `ok`, `failed` for an error, `throttled` for MinIO's
+# own rejection, `stale` for a missed write of another pod, or `wrong` for a response that no fault excuses.
 set -u
 trap exit TERM
 cd /tmp || exit
@@ -19,7 +19,7 @@ main() {
   until [ -e start ]; do sleep 1; done
   for part in web s3 db; do repeat & done
   if [ "$ROLE" = client ]; then
-    for part in kv slow sessions; do repeat & done
+    for part in kv slow cold sessions; do repeat & done
   fi
   wait
   touch stopped
@@ -37,10 +37,17 @@ repeat() {
 
 record() { echo "$(date +%s) $part $(echo "$*" | head -c 300 | tr -c ' -~' ' ')"; }
 
+record_failure() {
+  case $1 in
+    *"returned error: 429"*) record throttled ;;
+    *) record failed "$1" ;;
+  esac
+}
+
 # call COMMAND...: saves the output in PART.out, and records a failure.
 call() {
   "$@" >"$part.out" 2>"$part.err" && return
-  record failed "$(cat "$part.err" "$part.out")"
+  record_failure "$(cat "$part.err" "$part.out")"
   return 1
 }
 
@@ -94,12 +101,24 @@ read_slowly() {
   [ $((reader % 2)) = 0 ] || set -- --header 'Cache-Control: no-cache, no-store'
   actual=$(s3 "$@" "$BUCKET/large-$POD" 2>"slow.$reader.err" | { sleep 15 && md5sum; })
   if [ -s "slow.$reader.err" ]; then
-    record failed "$(cat "slow.$reader.err")"
+    record_failure "$(cat "slow.$reader.err")"
   elif [ "$actual" = "$checksum" ]; then
     record ok
   else
     record wrong "a paused download has another checksum"
   fi
+}
+
+# Reads a new version of a large object, of which the cache has only the middle. The sidecar then needs several
+# responses from MinIO, which may start throttling between them.
+client_cold() {
+  cold=${cold:-cold-$POD-$round}
+  seq "$round" $((round + 3000000)) >cold
+  call s3 --upload-file cold "$BUCKET/$cold" || { cold=; return; }
+  # An object is not cached until it is two seconds old.
+  sleep 3
+  call s3 --range 9000000-9999999 "$BUCKET/$cold" || return
+  call s3 --limit-rate 4M "$BUCKET/$cold" && expect "the object $cold" <cold
 }
 
 # The blocking call is nearly always open when Valkey dies, and must then end.

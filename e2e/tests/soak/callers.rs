@@ -10,13 +10,13 @@ use serde_json::Value;
 use testkit::{eventually, metric_sum};
 
 use crate::{
-    deployment::{CLIENTS, DENIED, LIVE_KEYS, NODES, UNMESHED},
+    deployment::{CLIENTS, DENIED, IDLE_CONTAINER, LIVE_KEYS, NODES, UNMESHED},
     sidecars::fetch_metrics,
     timeline::{Timeline, now},
 };
 
 const STRANGER_PARTS: &[&str] = &["web", "s3", "db"];
-const CLIENT_PARTS: &[&str] = &["web", "s3", "db", "kv", "slow", "sessions"];
+const CLIENT_PARTS: &[&str] = &["web", "s3", "db", "kv", "slow", "cold", "sessions", "idle"];
 /// The longest time without a recorded call. It allows for several timeouts in a row.
 const MAX_SILENCE: Duration = Duration::from_secs(120);
 
@@ -38,11 +38,18 @@ pub(crate) async fn stop_and_check(ns: &Namespace, timeline: &mut Timeline) {
             ns.exec(pod, &["sh", "-c", "touch /tmp/stop; sleep 1; test -e /tmp/stopped"]).await.map(Some)
         });
         timeline.check(pod, stopped.await);
-        let Some(log) = timeline.check(pod, ns.logs(pod, "app").await) else { continue };
+        let Some(mut log) = timeline.check(pod, ns.logs(pod, "app").await) else { continue };
+        if CLIENTS.contains(&pod) {
+            log.extend(timeline.check(pod, ns.logs(pod, IDLE_CONTAINER).await));
+        }
         let records: Vec<_> =
             log.lines().filter_map(|line| timeline.check(pod, Record::parse(line))).collect();
         for part in if CLIENTS.contains(&pod) { CLIENT_PARTS } else { STRANGER_PARTS } {
             check_part(timeline, pod, part, &records, end);
+        }
+        if CLIENTS.contains(&pod) && !records.iter().any(|record| record.outcome == "throttled") {
+            timeline
+                .add_violation(end, format!("{pod} was never throttled, so that fault has tested nothing"));
         }
     }
     timeline.check("store", wait_for_converged_stores(ns).await);
@@ -68,7 +75,7 @@ fn check_part(timeline: &mut Timeline, pod: &str, part: &str, records: &[Record<
     let subject = format!("{pod} {part}");
     let node = NODES.into_iter().find(|node| pod.ends_with(node));
     // A disconnected client keeps its web server and its store, but cannot reach MinIO or Valkey.
-    let needs_network = matches!(part, "s3" | "db" | "slow");
+    let needs_network = matches!(part, "s3" | "db" | "slow" | "cold" | "idle");
     let mut times = vec![timeline.start];
     let mut passed = 0;
     let mut excused = 0;
@@ -78,6 +85,7 @@ fn check_part(timeline: &mut Timeline, pod: &str, part: &str, records: &[Record<
         match *outcome {
             "ok" => passed += 1,
             "failed" if is_cut_off || part == "db" && timeline.was_database_down(*time) => excused += 1,
+            "throttled" if timeline.was_origin_throttled(*time) => excused += 1,
             "stale" if NODES.iter().any(|node| timeline.was_disconnected(node, *time)) => excused += 1,
             _ => timeline.add_violation(*time, format!("{subject} {outcome}: {detail}")),
         }

@@ -5,7 +5,7 @@ use anyhow::Result;
 use e2e::Namespace;
 use kube::ResourceExt;
 use serde_json::{Value, json};
-use testkit::manifests::{backends, with_injection_enabled};
+use testkit::manifests::{backends, container, with_injection_enabled};
 
 use crate::{
     all_parts::{self, Layout, OBJECT_LINES, S3_CURL},
@@ -21,6 +21,14 @@ pub(crate) const DENIED: &str = "denied";
 /// A pod with the clients' account, but without a sidecar.
 pub(crate) const UNMESHED: &str = "unmeshed";
 pub(crate) const STORAGE_SERVERS: [&str; 2] = ["minio", "db"];
+/// A Valkey that no fault kills, so that its connections last for the whole run.
+pub(crate) const IDLE_SERVER: &str = "idle";
+/// The container of each client that holds connections to the [`IDLE_SERVER`].
+pub(crate) const IDLE_CONTAINER: &str = "pool";
+/// A client uses one per second, so each is idle for longer than a certificate lasts.
+const IDLE_CONNECTIONS: &str = "400";
+/// MinIO rejects further concurrent requests. The clients alone stay well below this.
+pub(crate) const MAX_ORIGIN_REQUESTS: usize = 100;
 /// Each client deletes all but this many of its keys.
 pub(crate) const LIVE_KEYS: usize = 10;
 /// Valkey has the default port.
@@ -34,13 +42,16 @@ pub(crate) async fn deploy(ns: &Namespace) -> Result<()> {
     ns.cluster.shell(load_image).await?.require_success()?;
     let [mut web, minio, db] = all_parts::services();
     web["spec"]["selector"] = json!({"service": "web"});
-    ns.apply(&[web, minio, db]).await?;
+    let mut idle = db.clone();
+    idle["metadata"]["name"] = json!(IDLE_SERVER);
+    idle["spec"]["selector"] = json!({"app": IDLE_SERVER});
+    ns.apply(&[web, minio, db, idle]).await?;
     ns.apply(&[policy(0)]).await?;
     ns.apply(&servers()).await?;
     for node in NODES {
         ns.wait_for_rollout(&format!("web-{node}")).await?;
     }
-    for pod in STORAGE_SERVERS {
+    for pod in STORAGE_SERVERS.into_iter().chain([IDLE_SERVER]) {
         ns.wait_for_pod_ready(pod).await?;
     }
 
@@ -49,7 +60,11 @@ pub(crate) async fn deploy(ns: &Namespace) -> Result<()> {
         caller(UNMESHED, "client", "node1", "stranger"),
     ];
     for (name, node) in CLIENTS.into_iter().zip(NODES) {
-        callers.push(with_injection_enabled(caller(name, "client", node, "client")));
+        let mut client = caller(name, "client", node, "client");
+        let pool = ["idle", "$(IDLE_SERVICE_HOST):6379", "--connections", IDLE_CONNECTIONS];
+        client["spec"]["containers"] =
+            json!([client["spec"]["containers"][0], container(IDLE_CONTAINER, &pool)]);
+        callers.push(with_injection_enabled(client));
     }
     ns.apply(&callers).await?;
     for pod in ns.pods("").await? {
@@ -67,6 +82,8 @@ pub(crate) fn policy(revision: i64) -> Value {
     }
     let mut policy = Layout::OnePolicy.policies(Some(json!({"mode": "Strict", "allow": [rule]}))).remove(0);
     policy["spec"]["kv"]["redis"] = json!({"port": STORE_REDIS_PORT});
+    // The cache fills during the warm-up, and then has to evict.
+    policy["spec"]["http"][1]["cache"] = json!({"local": {"capacity": "128Mi"}});
     if is_edited {
         policy["spec"]["http"][0]["balance"] = json!("LeastRequest");
         policy["spec"]["http"][1]["balance"] = json!("Random");
@@ -75,15 +92,31 @@ pub(crate) fn policy(revision: i64) -> Value {
     policy
 }
 
+/// Returns a version of the policy that applies only to the pods that pin it, and shares the store.
+pub(crate) fn pinned_policy(name: &str, revision: i64) -> Value {
+    let mut policy = policy(revision);
+    policy["metadata"]["name"] = json!(name);
+    policy["spec"]["podSelector"] = json!({"matchLabels": {"sidecar-policy": "pinned-only"}});
+    policy["spec"]["kv"]["name"] = json!(POLICY_NAME);
+    policy
+}
+
 /// Returns the servers and all ServiceAccounts.
 fn servers() -> Vec<Value> {
     let mut objects = Vec::new();
     for mut object in all_parts::pods() {
         if STORAGE_SERVERS.iter().any(|name| object["metadata"]["name"] == *name) {
-            if object["metadata"]["name"] == "db" {
-                object["spec"]["containers"][0]["args"] = json!(["sh", "-c", DATABASE_SCRIPT]);
-            }
             place(&mut object, "server", "node1");
+            if object["metadata"]["name"] == "db" {
+                let mut idle = object.clone();
+                idle["metadata"]["name"] = json!(IDLE_SERVER);
+                idle["metadata"]["labels"]["app"] = json!(IDLE_SERVER);
+                objects.push(idle);
+                object["spec"]["containers"][0]["args"] = json!(["sh", "-c", DATABASE_SCRIPT]);
+            } else {
+                object["spec"]["containers"][0]["env"] =
+                    json!([{"name": "MINIO_API_REQUESTS_MAX", "value": MAX_ORIGIN_REQUESTS.to_string()}]);
+            }
             objects.push(object);
         } else if object["kind"] == "ServiceAccount" {
             objects.push(object);

@@ -4,23 +4,29 @@ use std::{fmt, iter, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use crds::{
-    names::SIDECAR_CONTAINER,
+    names::{SIDECAR_CONTAINER, annotations, labels},
     policy::{SidecarPolicy, conditions},
 };
 use e2e::{Namespace, Operator};
 use fastrand::Rng;
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
-use kube::{Api, ResourceExt, api::DeleteParams};
+use kube::{
+    Api, ResourceExt,
+    api::{DeleteParams, Patch, PatchParams},
+};
+use serde_json::json;
 use testkit::{eventually, sidecar_restarts};
 
 use crate::{
-    deployment::{NODES, POLICY_NAME, policy},
+    all_parts::S3_CURL,
+    deployment::{MAX_ORIGIN_REQUESTS, NODES, POLICY_NAME, pinned_policy, policy},
     nodes::{CONVERGENCE_TIMEOUT, wait_for_node, while_disconnected},
 };
 
 const API_SERVER_OUTAGE: Duration = Duration::from_secs(30);
 /// Valkey restarts after 3 s. Every call must succeed again after this time.
 const DATABASE_RECOVERY_TIME: Duration = Duration::from_secs(10);
+const THROTTLING_BURSTS: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum FaultKind {
@@ -31,12 +37,14 @@ pub(crate) enum FaultKind {
     KillSidecar,
     KillOperator,
     EditPolicy,
+    ReleasePolicy,
+    ThrottleOrigin,
     StopApiServer,
     DisconnectNode,
 }
 
 impl FaultKind {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::RollServer,
         Self::KillServer,
         Self::KillApplication,
@@ -44,6 +52,8 @@ impl FaultKind {
         Self::KillSidecar,
         Self::KillOperator,
         Self::EditPolicy,
+        Self::ReleasePolicy,
+        Self::ThrottleOrigin,
         Self::StopApiServer,
         Self::DisconnectNode,
     ];
@@ -54,7 +64,13 @@ impl FaultKind {
             // The cluster's scripts can kill containers only on node1, and cannot disconnect it.
             Self::KillApplication | Self::KillSidecar => &NODES[..1],
             Self::DisconnectNode => &NODES[1..],
-            Self::KillDatabase | Self::KillOperator | Self::EditPolicy | Self::StopApiServer => &[],
+            // One server keeps the policy that is edited in place.
+            Self::ReleasePolicy => &NODES[..2],
+            Self::KillDatabase
+            | Self::KillOperator
+            | Self::EditPolicy
+            | Self::ThrottleOrigin
+            | Self::StopApiServer => &[],
         }
     }
 }
@@ -104,6 +120,8 @@ impl Fault {
                 operator.wait_for_recovery().await?;
             }
             FaultKind::EditPolicy => edit_policy(ns).await?,
+            FaultKind::ReleasePolicy => release_policy(ns, &server).await?,
+            FaultKind::ThrottleOrigin => throttle_origin(ns).await?,
             FaultKind::StopApiServer => {
                 ns.cluster.run_cluster_script(&["stop-apiserver"]).await?;
                 tokio::time::sleep(API_SERVER_OUTAGE).await;
@@ -146,4 +164,38 @@ async fn edit_policy(ns: &Namespace) -> Result<()> {
         ns.wait_for_condition(POLICY_NAME, conditions::PROGRAMMED, "True").await.map(|_| Some(()))
     })
     .await
+}
+
+/// Pins a new version of the policy in a server. As in a Helm upgrade, the Deployment changes first, and the
+/// previous version is deleted while its pod still runs.
+async fn release_policy(ns: &Namespace, server: &str) -> Result<()> {
+    let deployments = ns.api::<Deployment>();
+    let deployment = deployments.get(server).await?;
+    let revision = deployment.metadata.generation.context("the Deployment has no generation")?;
+    let previous =
+        deployment.spec.and_then(|spec| spec.template.metadata?.annotations?.remove(annotations::POLICY));
+    let name = format!("{server}-v{revision}");
+    let pin = json!({"spec": {"template": {"metadata": {"annotations": {annotations::POLICY: name}}}}});
+    deployments.patch(server, &PatchParams::default(), &Patch::Merge(pin)).await?;
+    ns.apply(&[pinned_policy(&name, revision)]).await?;
+    if let Some(previous) = previous {
+        ns.api::<SidecarPolicy>().delete(&previous, &DeleteParams::default()).await?;
+    }
+    let pod = server_pod(ns, server).await?;
+    let applied = pod.labels().get(labels::MAIN_POLICY_NAME);
+    ensure!(applied == Some(&name), "{} has the policy {applied:?} instead of {name}", pod.name_any());
+    Ok(())
+}
+
+/// Takes all of MinIO's request slots with slow uploads. Reads that start between two bursts are throttled halfway.
+async fn throttle_origin(ns: &Namespace) -> Result<()> {
+    let burst = format!(
+        "{S3_CURL} --parallel --parallel-immediate --parallel-max {MAX_ORIGIN_REQUESTS} --max-time 4 \
+         --limit-rate 1k --upload-file /tmp/numbers 'http://127.0.0.1:9000/data/slot-[1-{MAX_ORIGIN_REQUESTS}]'
+         sleep 2"
+    );
+    for _ in 0..THROTTLING_BURSTS {
+        ns.exec("minio", &["sh", "-c", &burst]).await?;
+    }
+    Ok(())
 }

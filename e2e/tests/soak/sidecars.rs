@@ -10,7 +10,7 @@ use testkit::{eventually, metric_sum, sidecar_restarts};
 
 use crate::{
     CERTIFICATE_SECONDS,
-    deployment::{CLIENTS, DENIED, STORAGE_SERVERS},
+    deployment::{CLIENTS, DENIED, IDLE_SERVER, STORAGE_SERVERS},
     timeline::{Timeline, now},
 };
 
@@ -19,7 +19,7 @@ const ALLOWED_GROWTH: [(&str, u64); 2] =
     [("process_resident_memory_bytes", 2 << 20), ("process_open_fds", 8)];
 
 fn pods() -> impl Iterator<Item = &'static str> {
-    CLIENTS.into_iter().chain(STORAGE_SERVERS).chain([DENIED])
+    CLIENTS.into_iter().chain(STORAGE_SERVERS).chain([IDLE_SERVER, DENIED])
 }
 
 #[derive(Default)]

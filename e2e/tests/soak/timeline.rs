@@ -56,6 +56,14 @@ impl Timeline {
             .any(|(fault, period)| fault.kind == FaultKind::KillDatabase && period.contains(&time))
     }
 
+    /// A paused reader reports its result late, but within the timeout.
+    pub(crate) fn was_origin_throttled(&self, time: u64) -> bool {
+        self.faults.iter().any(|(fault, period)| {
+            fault.kind == FaultKind::ThrottleOrigin
+                && (*period.start()..=period.end() + CALL_TIMEOUT_SECONDS).contains(&time)
+        })
+    }
+
     pub(crate) fn format_time(&self, time: u64) -> String {
         let seconds = time.saturating_sub(self.start);
         format!("{:02}:{:02}", seconds / 60, seconds % 60)
