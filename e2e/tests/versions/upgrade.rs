@@ -36,7 +36,8 @@ async fn permissive_upgrade_and_rollback_fail_no_request() -> Result<()> {
 
 #[tokio::test]
 async fn upgrade_and_rollback_across_two_versions_fail_no_request() -> Result<()> {
-    run(CONFIG_V6_VERSION, MeshMode::Strict, MeshCapture::Transparent).await
+    run(CONFIG_V6_VERSION, MeshMode::Strict, MeshCapture::Transparent).await?;
+    run(CONFIG_V6_VERSION, MeshMode::Permissive, MeshCapture::Transparent).await
 }
 
 #[tokio::test]
