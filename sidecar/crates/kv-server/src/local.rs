@@ -186,7 +186,12 @@ impl LocalStore {
     /// anything that may have changed the node, before publishing the change.
     pub(super) fn on_node_changed(&self) {
         let now = self.now();
-        self.persisted_clock.raise_upper_bound_if_needed(self.node().clock(now).as_millis(), now.monotonic);
+        let rest = self.node().resting_until().map(|until| until.saturating_sub(now.monotonic));
+        self.persisted_clock.raise_upper_bound_if_needed(
+            self.node().clock(now).as_millis(),
+            now.monotonic,
+            rest,
+        );
         self.journal.record_deletions(&mut self.node(), now);
         self.changed.notify_waiters();
         self.watchers.notify(&self.node());

@@ -181,7 +181,7 @@ crds::metrics! {
 
     ANTI_ENTROPY_ROUNDS: Counter = "sidecar_kv_rounds", &[],
         "Anti-entropy rounds started by this store",
-        "When data does not replicate: one per second is normal";
+        "When data does not replicate: one per second is normal, or one per 9 s while no data changes";
 
     SENT_BYTES: Counter = "sidecar_kv_sent_bytes", &[],
         "Bytes sent to peers",

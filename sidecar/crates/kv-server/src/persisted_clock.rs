@@ -22,6 +22,9 @@ use tokio::task::{spawn_blocking, spawn_local};
 const CLOCK_UPPER_BOUND_MARGIN_RANGE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_secs(10));
 
+/// The time that a store at rest leaves for writing the next bound.
+const WRITE_ALLOWANCE: Duration = Duration::from_millis(900);
+
 pub(super) struct PersistedClock {
     state_dir: RefCell<Arc<StateDir>>,
     /// Whether the bound is stored in the snapshot directory, because there is no state directory.
@@ -85,17 +88,17 @@ impl PersistedClock {
     /// Persists the first upper bound for the clock. This blocks on the disk, so call it before serving
     /// clients.
     pub(super) fn initialize(&self, clock: u64) {
-        if let Some(bound) = self.next_upper_bound(clock, Duration::ZERO) {
+        if let Some(bound) = self.next_upper_bound(clock, Duration::ZERO, None) {
             self.state_dir.borrow().save_kv_clock_upper_bound(bound);
             self.upper_bound.persisted_millis.set(bound);
         }
     }
 
     /// Persists a higher bound in the background when `clock` gets close to the current one. Call this
-    /// whenever the clock advances. `uptime` is the process uptime.
-    pub(super) fn raise_upper_bound_if_needed(&self, clock: u64, uptime: Duration) {
+    /// whenever the clock advances. `uptime` is the process uptime. A store at rest may not call again for `rest`.
+    pub(super) fn raise_upper_bound_if_needed(&self, clock: u64, uptime: Duration, rest: Option<Duration>) {
         let Some(bound) =
-            self.next_upper_bound(clock, uptime).filter(|_| !self.upper_bound.is_writing.replace(true))
+            self.next_upper_bound(clock, uptime, rest).filter(|_| !self.upper_bound.is_writing.replace(true))
         else {
             return;
         };
@@ -110,12 +113,13 @@ impl PersistedClock {
     }
 
     /// Returns a new upper bound to persist if `clock` is close to the current one. Close means within half
-    /// of the margin that is added to `clock`.
-    fn next_upper_bound(&self, clock: u64, uptime: Duration) -> Option<u64> {
+    /// of the margin that is added to `clock`, or within reach of the `rest`.
+    fn next_upper_bound(&self, clock: u64, uptime: Duration, rest: Option<Duration>) -> Option<u64> {
         let margin = (uptime / 2)
             .clamp(CLOCK_UPPER_BOUND_MARGIN_RANGE.0, CLOCK_UPPER_BOUND_MARGIN_RANGE.1)
             .as_millis() as u64;
-        let is_near = clock.saturating_add(margin / 2) >= self.upper_bound.persisted_millis.get();
+        let reach = rest.map_or(margin / 2, |rest| (rest + WRITE_ALLOWANCE).as_millis() as u64);
+        let is_near = clock.saturating_add(reach) >= self.upper_bound.persisted_millis.get();
         (is_near && self.state_dir.borrow().is_enabled()).then(|| clock.saturating_add(margin))
     }
 }
@@ -133,7 +137,11 @@ mod tests {
     impl PersistedClock {
         /// Like `raise_upper_bound_if_needed`, but waits for the write to complete.
         async fn advance_to(&self, clock: u64, uptime: Duration) {
-            self.raise_upper_bound_if_needed(clock, uptime);
+            self.raise_upper_bound_if_needed(clock, uptime, None);
+            self.wait_for_write().await;
+        }
+
+        async fn wait_for_write(&self) {
             while self.upper_bound.is_writing.get() {
                 yield_now().await;
             }
@@ -163,20 +171,34 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn bound_outlasts_rest() {
+        let directory = tempfile::tempdir().unwrap();
+        let clock = PersistedClock::open(&Arc::default(), Some(directory.path()));
+        let steps = async {
+            clock.advance_to(5_000_000, 60 * SECOND).await;
+            for second in 2..11 {
+                let now = 5_000_000 + u64::from(second) * 1000;
+                clock.raise_upper_bound_if_needed(now, 60 * SECOND, Some((11 - second) * SECOND));
+                clock.wait_for_write().await;
+                assert_eq!(clock.upper_bound_millis(), 5_012_000, "one write should cover the whole rest");
+            }
+        };
+        LocalSet::new().run_until(steps).await;
+    }
+
+    #[tokio::test]
     async fn advancing_does_not_block_on_disk() {
         let directory = tempfile::tempdir().unwrap();
         let clock = PersistedClock::open(&Arc::default(), Some(directory.path()));
         clock.initialize(5_000_000);
         let steps = async {
-            clock.raise_upper_bound_if_needed(5_001_000, SECOND);
+            clock.raise_upper_bound_if_needed(5_001_000, SECOND, None);
             assert!(
                 clock.upper_bound_millis() < 5_001_000,
                 "the call should return before the bound is persisted"
             );
-            clock.raise_upper_bound_if_needed(5_001_001, SECOND);
-            while clock.upper_bound.is_writing.get() {
-                yield_now().await;
-            }
+            clock.raise_upper_bound_if_needed(5_001_001, SECOND, None);
+            clock.wait_for_write().await;
             assert_eq!(clock.upper_bound_millis(), 5_001_500, "only one write should be in flight");
         };
         LocalSet::new().run_until(steps).await;

@@ -63,6 +63,10 @@ impl Folding {
         self.max_share_count = self.max_share_count.max(counter::share_count(value));
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.phase, Phase::Idle)
+    }
+
     pub(super) fn is_syncing(&self) -> bool {
         matches!(self.phase, Phase::Syncing(_))
     }
@@ -96,7 +100,7 @@ impl Pass {
 impl Node {
     /// Starts an attempt at random if a counter is too large, so that the nodes seldom repeat each other's work.
     pub(super) fn maybe_start_folding(&mut self, now: Now) {
-        if matches!(self.folding.phase, Phase::Idle)
+        if self.folding.is_idle()
             && self.folding.max_share_count > self.tolerated_share_count()
             && now.monotonic >= self.folding.next_attempt_at
             && self.rng.usize(..=self.members.peer_count()) == 0

@@ -35,6 +35,7 @@ mod push;
 mod readiness;
 mod replication;
 mod responder;
+mod rest;
 mod round;
 mod rumors;
 mod settings;
@@ -57,7 +58,7 @@ use std::collections::{BTreeMap, VecDeque};
 use self::{
     cache::Caches, connections::PeerConnection, continuity::DataRetention, deletions::DeletionLog,
     expired::RecentlyExpired, expiry::ExpiryIndex, folding::Folding, handover::ShareIds, members::Membership,
-    owners::Agreement, push::PushQueue, replication::ReplicationTracker, round::RoundScheduler,
+    owners::Agreement, push::PushQueue, replication::ReplicationTracker, rest::Rest, round::RoundScheduler,
     standalone::PeerMode, status::StartupState, turn_table::TurnTable, watermark::TombstoneCollector,
 };
 pub use self::{
@@ -101,6 +102,7 @@ pub struct Node {
     outputs: VecDeque<NodeOutput>,
     last_request_id: u64,
     rounds: RoundScheduler,
+    rest: Rest,
     turns: TurnTable,
     agreement: Agreement,
     pub(crate) share_ids: ShareIds,
@@ -147,6 +149,7 @@ impl Node {
             agreement: Agreement::default(),
             share_ids: ShareIds::default(),
             folding: Folding::default(),
+            rest: Rest::default(),
             rounds: RoundScheduler::new(now.monotonic, timings.connection_rotation_interval),
             tombstone_headroom_bytes: capacity::TOMBSTONE_HEADROOM_BYTES,
             protocol_versions: SUPPORTED_VERSIONS,

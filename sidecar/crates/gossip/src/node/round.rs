@@ -33,6 +33,8 @@ pub(super) struct RoundScheduler {
     /// The round in progress. Only one runs at a time, to avoid fetching the same entries twice.
     active: Option<Round>,
     next_round: Duration,
+    /// Replaces `next_round` for as long as the node stays at [rest](super::rest).
+    postponed_until: Option<Duration>,
     next_connection_rotation: Duration,
     /// The connection to use for the next round, because its peer has a higher low watermark.
     next_round_connection: Option<ConnectionId>,
@@ -43,6 +45,7 @@ impl RoundScheduler {
         Self {
             active: None,
             next_round: now,
+            postponed_until: None,
             next_connection_rotation: now + rotation_interval,
             next_round_connection: None,
         }
@@ -55,11 +58,20 @@ impl RoundScheduler {
 
     pub(super) fn schedule_next_round(&mut self, at: Duration) {
         self.next_round = at;
+        self.postponed_until = None;
+    }
+
+    pub(super) fn postpone_next_round(&mut self, until: Duration) {
+        self.postponed_until = Some(until.max(self.next_round));
+    }
+
+    pub(super) fn postponed_until(&self) -> Option<Duration> {
+        self.postponed_until
     }
 
     /// Brings the next round forward to `now`.
     pub(super) fn expedite_next_round(&mut self, now: Duration) {
-        self.next_round = self.next_round.min(now);
+        self.schedule_next_round(self.next_round.min(now));
     }
 
     /// Returns whether it is time to replace a peer connection with a new one. If so, also schedules the next

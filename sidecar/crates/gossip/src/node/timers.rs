@@ -5,6 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{
     Node,
+    connections::PeerConnection,
     output::{CloseReason, ConnectionId, NodeOutput},
 };
 use crate::{clock::Now, wire::encode};
@@ -42,7 +43,14 @@ impl Node {
         [self.push_queue.next_flush(), self.expiry.next_deadline()]
             .into_iter()
             .flatten()
-            .fold(self.rounds.next_round_at(), Duration::min)
+            .fold(self.next_round_at(), Duration::min)
+    }
+
+    fn next_round_at(&self) -> Duration {
+        match self.rounds.postponed_until() {
+            Some(_) => self.resting_until().unwrap_or(Duration::ZERO),
+            None => self.rounds.next_round_at(),
+        }
     }
 
     pub fn tick(&mut self, now: Now) {
@@ -57,31 +65,36 @@ impl Node {
         if self.push_queue.next_flush().is_some_and(|next| now.monotonic >= next) {
             self.flush_push_queue(now);
         }
-        if now.monotonic >= self.rounds.next_round_at() {
+        if now.monotonic >= self.next_round_at() {
+            let has_rested = self.rounds.postponed_until().is_some();
             let jitter = 0.8 + 0.4 * self.rng.f64();
             self.rounds.schedule_next_round(now.monotonic + self.timings.round_interval.mul_f64(jitter));
             self.review_expired(now);
-            self.maintain_connections(now);
+            self.maintain_connections(now, has_rested);
             self.update_readiness(now);
             self.store.prune_pins();
             self.review_handover(now);
             self.advance_folding(now);
             self.turns.expire_grants(now.monotonic, self.clock.read(now), &self.replication);
+            let is_resting = self.try_rest(now);
             if self.rounds.can_begin_round()
                 && let Some(connection) = self.pick_round_connection(now)
             {
                 self.begin_round(now, connection);
             }
+            if is_resting {
+                self.probe(now, |connection| connection.dialed_address.map(|_| now.monotonic));
+            }
         }
     }
 
-    fn maintain_connections(&mut self, now: Now) {
+    fn maintain_connections(&mut self, now: Now, has_rested: bool) {
         let clock = self.clock.read(now);
         self.tombstone_collector.sample_clock(now.monotonic, clock, self.timings.watermark_lag);
         self.replication.prune_late_entries(now.monotonic, self.timings.watermark_lag);
         self.members.expire_pending_dials(now.monotonic);
         self.close_unresponsive_connections(now);
-        self.probe_idle_peers(now);
+        self.probe_idle_peers(now, has_rested);
         if self.rounds.take_due_connection_rotation(now.monotonic, self.timings.connection_rotation_interval)
         {
             self.maybe_start_tombstone_collection(now);
@@ -122,23 +135,33 @@ impl Node {
         unresponsive.into_iter().for_each(|id| self.close(now, id, CloseReason::Silent));
     }
 
-    /// Checks that idle peers are alive, so that a dead peer does not count as connected for long. The probe
-    /// is an empty `Fetch` request, which peers of every release answer.
-    fn probe_idle_peers(&mut self, now: Now) {
+    /// Checks that idle peers are alive, so that a dead peer does not count as connected for long.
+    fn probe_idle_peers(&mut self, now: Now, has_rested: bool) {
         let timeout = self.timings.reply_timeout;
-        let idle = self.connections.iter().filter(|(_, connection)| {
-            connection.peer_boot_id.is_some()
+        self.probe(now, |connection| {
+            let due_at = connection.last_received_at + timeout;
+            // A rest must not extend the timeout. A live peer would have sent its own probe when this one was due.
+            (now.monotonic >= due_at).then_some(if has_rested { due_at } else { now.monotonic })
+        });
+    }
+
+    /// Probes the connections for which `timeout_start` returns a time. The probe is an empty `Fetch` request, which
+    /// peers of every release answer.
+    fn probe(&mut self, now: Now, timeout_start: impl Fn(&PeerConnection) -> Option<Duration>) {
+        let mut probed = Vec::new();
+        for (id, connection) in &mut self.connections {
+            if connection.peer_boot_id.is_some()
                 && connection.awaiting_reply_since.is_none()
                 && connection.is_writable()
-                && now.monotonic >= connection.last_received_at + timeout
-        });
-        for id in idle.map(|(id, _)| *id).collect::<Vec<_>>() {
+                && let Some(start) = timeout_start(connection)
+            {
+                connection.awaiting_reply_since = Some(start);
+                probed.push(*id);
+            }
+        }
+        for id in probed {
             let frame = encode::build_fetch_frame(self.clock.read(now), self.next_request_id(), &[]);
             self.send(id, frame);
-            self.connections
-                .get_mut(&id)
-                .into_iter()
-                .for_each(|peer_connection| peer_connection.awaiting_reply_since = Some(now.monotonic));
         }
     }
 

@@ -87,6 +87,10 @@ struct Silence {
 }
 
 impl TurnTable {
+    pub(super) fn is_idle(&self) -> bool {
+        self.own.is_empty() && self.grants.is_empty() && self.unreported.is_empty()
+    }
+
     pub(super) fn begin(&mut self, now: Duration, turn: Turn, key_hashes: Vec<u64>, asks_everyone: bool) {
         self.claims.extend(key_hashes.iter().map(|hash| (*hash, turn.0)));
         self.own.insert(

@@ -33,6 +33,7 @@ impl Node {
     /// may share one, which each of them must advance and end. With `collects_increments`, a turn with a counter
     /// asks every peer, because increments bypass the owner.
     pub fn begin_turn(&mut self, now: Now, keys: &[impl AsRef<[u8]>], collects_increments: bool) -> Turn {
+        self.rest.record_turn(now.monotonic);
         let hashes = keys.iter().take(MAX_TURN_KEYS).map(|key| self.store.digester().hash(key.as_ref()));
         let hashes: Vec<u64> = hashes.collect();
         let mut values = keys.iter().filter_map(|key| self.store.find_value(key.as_ref()));

@@ -9,6 +9,7 @@ mod guarantees;
 mod invariant;
 mod oracle;
 mod propagation;
+mod rest;
 mod rollouts;
 mod turns;
 mod world;

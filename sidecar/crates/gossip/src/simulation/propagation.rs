@@ -11,7 +11,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const NODE_COUNT: usize = if cfg!(debug_assertions) { 1_000 } else { 10_000 };
 
 /// Frame kind of a push. With pushes dropped, only anti-entropy propagates writes.
-const PUSH_FRAME_KIND: u8 = 11;
+pub(super) const PUSH_FRAME_KIND: u8 = 11;
 
 #[test]
 fn write_propagates_in_logarithmic_rounds() {

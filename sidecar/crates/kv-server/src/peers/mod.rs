@@ -90,7 +90,9 @@ impl PeerManager {
             self.process_outputs();
             after_tick();
             // The node works in small steps; let other tasks run between them.
-            yield_now().await;
+            if self.local_store.node().next_tick() <= self.local_store.now().monotonic {
+                yield_now().await;
+            }
         }
     }
 
