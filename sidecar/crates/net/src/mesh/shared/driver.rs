@@ -144,6 +144,11 @@ impl SessionIo {
         if session.is_finished() && !session.is_write_blocked {
             return Poll::Ready(Ok(()));
         }
+        if session.take_finished_check() {
+            self.monitor.stop_watching(now);
+            // A timer that is only extended would still wake the thread at its old deadline.
+            self.timer = DeadlineTimer::new(self.monitor.next_check.saturating_duration_since(now));
+        }
         self.timer.set(session.http2.deadline().min(self.monitor.next_check).into());
         if self.timer.poll(context).is_ready() {
             context.waker().wake_by_ref();

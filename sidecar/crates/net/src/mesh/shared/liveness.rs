@@ -63,6 +63,13 @@ impl LivenessMonitor {
         }
     }
 
+    /// Skips the check that follows a write, unless an earlier one has raised a doubt.
+    pub(super) fn stop_watching(&mut self, now: Instant) {
+        if !self.had_unacked_data && !self.liveness.is_silent() {
+            (self.is_watching, self.next_check) = (false, now + KEEPALIVE_TIMEOUT);
+        }
+    }
+
     /// Call this at [`Self::next_check`]. Returns `true` if the tunnel has just become silent.
     pub(super) fn check(&mut self, now: Instant, link: LinkSample) -> bool {
         // In a single sample, the data may have been written only a moment ago.
@@ -77,5 +84,26 @@ impl LivenessMonitor {
         self.next_check =
             now + if self.is_watching { CHECK_INTERVAL } else { KEEPALIVE_TIMEOUT - link.since_last_packet };
         !self.liveness.is_silent.swap(is_silent, Ordering::Relaxed) && is_silent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stops_watching_only_without_doubt() {
+        let now = Instant::now();
+        let mut monitor = LivenessMonitor::new(now);
+        monitor.record_write(now);
+        monitor.stop_watching(now);
+        assert_eq!(monitor.next_check, now + KEEPALIVE_TIMEOUT);
+
+        monitor.record_write(now);
+        let unacked = |since_last_packet| LinkSample { has_unacked_data: true, since_last_packet };
+        assert!(!monitor.check(monitor.next_check, unacked(CHECK_INTERVAL)));
+        monitor.stop_watching(now + CHECK_INTERVAL);
+        assert_eq!(monitor.next_check, now + ACK_TIMEOUT);
+        assert!(monitor.check(monitor.next_check, unacked(ACK_TIMEOUT)));
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct Session {
     pub(super) quiet_time: Duration,
     /// Whether the driver holds output for which the socket has no room.
     pub(super) is_write_blocked: bool,
+    /// Whether a health check that has heard from the peer has ended since the driver last ran.
+    has_finished_check: bool,
 }
 
 #[derive(Default)]
@@ -71,6 +73,7 @@ impl Session {
             failure: None,
             quiet_time: Duration::ZERO,
             is_write_blocked: false,
+            has_finished_check: false,
         }
     }
 
@@ -153,6 +156,16 @@ impl Session {
         if !self.http2.output().is_empty() || self.http2.has_pending_events() || self.is_finished() {
             self.wake_driver();
         }
+    }
+
+    pub(super) fn finish_health_check(&mut self, id: StreamId) {
+        self.has_finished_check = self.is_server || self.stream(id).status.is_some();
+        self.wake_driver();
+    }
+
+    /// Returns `true` once after a health check has shown that the peer is alive, if no stream is left.
+    pub(super) fn take_finished_check(&mut self) -> bool {
+        std::mem::take(&mut self.has_finished_check) && self.http2.active_stream_count() == 0
     }
 
     pub(super) fn retire(&mut self) {

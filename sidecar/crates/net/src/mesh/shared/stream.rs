@@ -242,6 +242,9 @@ impl Drop for TunnelStream {
         if reason == Reason::NO_ERROR {
             session.http2.send_data(self.id, &[], true);
         }
+        if self.is_health_check {
+            session.finish_health_check(self.id);
+        }
         session.release(self.id, reason);
     }
 }
