@@ -9,7 +9,7 @@
 
 use std::borrow::Cow;
 
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use sidecar_http_types::message::RequestHead;
 use sidecar_s3_cache::CacheKey;
 
@@ -101,16 +101,19 @@ pub(super) fn part_number(request: &RequestHead) -> Option<u16> {
 }
 
 fn hash_key(host: &[u8], path: &[u8], origin_id: &[u8; 32], query: &[&[u8]]) -> CacheKey {
-    let mut digest = Sha256::new();
+    // ring is faster than `sha2` on processors without SHA instructions.
+    let mut digest = Context::new(&SHA256);
     digest.update(origin_id);
     let has_uppercase = host.iter().any(u8::is_ascii_uppercase);
     let host = if has_uppercase { Cow::Owned(host.to_ascii_lowercase()) } else { Cow::Borrowed(host) };
     let path = canonicalize(path);
     for part in [&host[..], &path].into_iter().chain(query.iter().copied()) {
-        digest.update((part.len() as u64).to_be_bytes());
+        digest.update(&(part.len() as u64).to_be_bytes());
         digest.update(part);
     }
-    CacheKey(digest.finalize().into())
+    let mut key = [0; 32];
+    key.copy_from_slice(digest.finish().as_ref());
+    CacheKey(key)
 }
 
 /// Returns `true` if the request asks for the object's checksums.

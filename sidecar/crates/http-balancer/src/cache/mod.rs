@@ -29,6 +29,7 @@ mod record;
 mod request;
 mod revocations;
 mod signing;
+mod small;
 mod storage;
 mod stripes;
 mod trust;
@@ -67,7 +68,11 @@ use self::{
     storage::{ProblemSource, Storage},
     trust::RevalidationTrust,
 };
-pub(super) use self::{forward::forward, reason::MissReason, request::CacheRequest};
+pub(super) use self::{
+    forward::{CacheCall, forward},
+    reason::MissReason,
+    request::CacheRequest,
+};
 use sidecar_http_types::message::{Method, RequestHead};
 
 use super::{

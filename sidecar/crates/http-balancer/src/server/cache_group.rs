@@ -120,7 +120,8 @@ async fn serve_read(
     if let Some(members) = worker.group_client() {
         members.ask_vouchers(&classified, request).await;
     }
-    let cached = (&group.cache, None, classified);
+    let cached =
+        cache::CacheCall { cache: &group.cache, group: None, request: classified, origin_result: None };
     let client = &mut connection.downstream;
     client.deadlines.start_request(&worker.settings().timeouts, false);
     client.cancel_on_half_close = true;

@@ -1,20 +1,16 @@
 //! Serves an HTTP/1.1 client connection, one request at a time.
 
-use std::{pin::Pin, rc::Rc};
+use std::rc::Rc;
 
 use crds::mesh::MeshListenerName;
 use sidecar_http_types::message::BadRequest;
 
 use super::{
     connection::{NextAction, ServerConnection},
-    paired, pass_through, respond,
+    paired, pass_through,
+    respond::{self, pin_in_place},
     worker::{HttpWorker, RequestBuffers},
 };
-
-/// Constructs a future directly on the heap. [`Box::pin`] would build it on the stack and then copy it.
-pub(super) fn pin_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
-    Box::into_pin(Box::write(Box::new_uninit(), make()))
-}
 
 /// Serves requests sequentially until the connection must close.
 pub(super) async fn serve(worker: &Rc<HttpWorker>, connection: &mut ServerConnection) -> NextAction {

@@ -19,7 +19,6 @@ use tokio::{task::unconstrained, time::Instant};
 
 use super::{
     connection::{DeliveryTracker, LINGER_TIMEOUT, NextAction, ServerConnection},
-    http1::pin_in_place,
     respond,
     stream_slots::StreamSlots,
     worker::HttpWorker,
@@ -309,7 +308,7 @@ async fn serve_slot(
                 reserve_stream(application, &mut connection.downstream.stream.transport).await;
         }
         // Boxed so that an idle slot does not hold the memory that a request needs.
-        pin_in_place(|| respond::serve(&worker, &mut connection, &mut buffers, parse_result)).await;
+        respond::pin_in_place(|| respond::serve(&worker, &mut connection, &mut buffers, parse_result)).await;
         connection.pinned_backend = None;
         connection.downstream.finish_request();
         worker.release_buffers(buffers);

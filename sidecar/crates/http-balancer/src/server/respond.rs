@@ -1,7 +1,12 @@
 //! Handles one request, independent of the HTTP version: runs the filters, matches a route, fetches a
 //! response from the cache or a backend, and relays it.
 
-use std::{future::poll_fn, pin::pin, rc::Rc, task::Poll};
+use std::{
+    future::poll_fn,
+    pin::{Pin, pin},
+    rc::Rc,
+    task::Poll,
+};
 
 use http::StatusCode;
 use http2::Reason;
@@ -320,24 +325,26 @@ impl<'a> RequestHandler<'a> {
         let upstream = &self.worker.upstream;
         let upload = &mut self.upload;
         let ServerConnection { downstream, pinned_backend: pinned, .. } = &mut *self.connection;
-        match cached {
-            None => forward(upstream, downstream, pinned.take(), upload, upstream_request, response).await,
-            Some((cache, request)) => {
-                // Another member would not know the route's own retries.
-                let has_own_retries = *upstream_request.retry_policy != self.filters.retry;
-                let group = self.worker.group_client().filter(|_| !has_own_retries);
-                Box::pin(cache::forward(
-                    upstream,
-                    downstream,
-                    pinned,
-                    upload,
-                    *upstream_request,
-                    response,
-                    (cache, group, request),
-                ))
-                .await
+        let Some((cache, request)) = cached else {
+            return forward(upstream, downstream, pinned.take(), upload, upstream_request, response).await;
+        };
+        let mut origin_result = None;
+        if cache.expects_too_small(&request, self.request) {
+            let result =
+                forward(upstream, downstream, pinned.take(), upload, upstream_request, response).await;
+            if result.is_ok() && cache.record_if_too_small(&downstream.context, response) {
+                return result;
             }
+            origin_result = Some(Box::new(result));
         }
+        // Another member would not know the route's own retries.
+        let has_own_retries = *upstream_request.retry_policy != self.filters.retry;
+        let group = self.worker.group_client().filter(|_| !has_own_retries);
+        let call = cache::CacheCall { cache, group, request, origin_result };
+        pin_in_place(|| {
+            cache::forward(upstream, downstream, pinned, upload, *upstream_request, response, call)
+        })
+        .await
     }
 
     fn must_reject_download(&self, response: &ResponseHead) -> bool {
@@ -517,4 +524,9 @@ fn build_upstream_request<'a>(
         retry_policy: routed.route.map_or(&filters.retry, Route::retry_policy),
         signers: filters.signers(),
     }
+}
+
+/// Constructs a future directly on the heap. [`Box::pin`] would build it on the stack and then copy it.
+pub(super) fn pin_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), make()))
 }

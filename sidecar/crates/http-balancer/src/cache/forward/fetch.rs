@@ -256,17 +256,20 @@ impl CacheForwarder<'_> {
     /// cache.
     async fn forward_unmodified(&mut self) -> Result<UpstreamExchange, ForwardError> {
         let exchange = self.send_to_origin().await?;
-        if self.storage.is_still_too_small_to_cache(&self.key, self.response) {
-            let status = MissReason::FirstRead.uncacheable_status(MissReason::TooSmall);
-            self.response.add_header("Cache-Status", &status);
-            self.record_miss(MissReason::FirstRead, Some(MissReason::TooSmall));
-            return Ok(exchange);
+        Ok(self.relay_unmodified(exchange).await)
+    }
+
+    /// Handles the origin's response to an unchanged request.
+    pub(super) async fn relay_unmodified(&mut self, exchange: UpstreamExchange) -> UpstreamExchange {
+        if self.storage.was_too_small_to_cache(&self.key)
+            && self.cache.record_if_too_small(&self.client.context, self.response)
+        {
+            return exchange;
         }
-        let reason = self.miss_reason();
-        if reason == MissReason::FirstRead {
-            return Ok(self.forward_and_store(exchange, reason));
+        match self.miss_reason() {
+            MissReason::FirstRead => self.forward_and_store(exchange, MissReason::FirstRead),
+            reason => self.relay_uncached_part(exchange, reason).await,
         }
-        Ok(self.relay_uncached_part(exchange, reason).await)
     }
 
     /// Determines why the cache did not serve the request, after the origin has responded.

@@ -53,6 +53,15 @@ use crate::{
     },
 };
 
+/// The part of a request that only the cache needs.
+pub(crate) struct CacheCall<'a> {
+    pub(crate) cache: &'a HttpCacheLayer,
+    pub(crate) group: Option<Rc<GroupClient>>,
+    pub(crate) request: CacheRequest,
+    /// Set if the origin has already been asked, because the object used to be [too small](super::small).
+    pub(crate) origin_result: Option<Box<Result<UpstreamExchange, ForwardError>>>,
+}
+
 /// Like [`crate::upstream::forward`], but serves responses from the cache when allowed.
 pub(crate) async fn forward(
     upstream: &Rc<Upstream>,
@@ -61,7 +70,7 @@ pub(crate) async fn forward(
     upload: &mut RequestUpload,
     upstream_request: UpstreamRequest<'_>,
     response: &mut ResponseHead,
-    (cache, group, request): (&Arc<HttpCacheLayer>, Option<Rc<GroupClient>>, CacheRequest),
+    CacheCall { cache, group, request, origin_result }: CacheCall<'_>,
 ) -> Result<UpstreamExchange, ForwardError> {
     let mut forwarder = CacheForwarder {
         upstream,
@@ -87,13 +96,17 @@ pub(crate) async fn forward(
         principal: request.claimed_principal,
         is_from_own_account: request.is_from_own_account,
         ticket: None,
-        has_origin_responded: false,
+        has_origin_responded: origin_result.is_some(),
         started_at: Instant::now(),
     };
     // The futures that contact the origin are large, and are boxed so that a hit does not pay for them.
     if request.is_write() {
         forwarder.record_uncounted(MissReason::UncacheableRequest);
         return Box::pin(forwarder.handle_write(request.action)).await;
+    }
+    if let Some(result) = origin_result {
+        let exchange = result.inspect_err(|_| forwarder.record_uncounted(MissReason::NoResponse))?;
+        return Ok(Box::pin(forwarder.relay_unmodified(exchange)).await);
     }
     forwarder.resolve_principal().await;
     forwarder.join_group(request.action);

@@ -650,17 +650,12 @@ impl Storage {
         }
     }
 
-    /// Returns `true` if this response and the previous one for the object were both too small to store.
-    pub(super) fn is_still_too_small_to_cache(&self, key: &CacheKey, response: &ResponseHead) -> bool {
-        self.is_too_small_to_cache(response) && self.was_too_small_to_cache(key)
-    }
-
     /// Only a bucket without a disk has a minimum size.
     pub(super) fn was_too_small_to_cache(&self, key: &CacheKey) -> bool {
         self.disk().is_none() && matches!(self.entries.get(key), Some(CacheEntry::TooSmall))
     }
 
-    fn is_too_small_to_cache(&self, response: &ResponseHead) -> bool {
+    pub(super) fn is_too_small_to_cache(&self, response: &ResponseHead) -> bool {
         let min_size = *self.storable_lengths().start();
         response.status == 200 && matches!(response.framing, Framing::Length(size) if size < min_size)
     }

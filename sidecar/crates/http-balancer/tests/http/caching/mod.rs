@@ -383,3 +383,20 @@ async fn cache_status_says_why_response_is_not_stored() {
         }
     }
 }
+
+#[tokio::test]
+async fn object_that_outgrows_min_size_is_stored_at_next_read() {
+    let cached = CacheFixture::new(json!({"minSize": "1Ki"})).await;
+    cached.put("/b/growing", "a");
+    for _ in 0..20 {
+        assert_eq!(cached.request("alice", "/b/growing", "").await.body, b"a");
+    }
+    let only_cached = cached.request("alice", "/b/growing", "Cache-Control: only-if-cached\r\n").await;
+    assert_eq!(only_cached.status(), 504);
+    cached.origin.take_statuses();
+    cached.put("/b/growing", vec![1; 2048]);
+    let response = cached.request("alice", "/b/growing", "").await;
+    assert_eq!(response.header("cache-status"), Some("sidecar; fwd=uri-miss; stored"));
+    assert_eq!(response.body, [1; 2048]);
+    assert_eq!(cached.origin.take_statuses(), [200]);
+}
