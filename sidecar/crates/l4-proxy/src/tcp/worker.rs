@@ -10,6 +10,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use futures::future::OptionFuture;
 use sidecar_core::{
     balance::{Backend, BackendPicker, PickHint, RecoveryWaiters},
     telemetry::log_buffer::AccessLogBuffer,
@@ -133,8 +134,7 @@ impl TcpWorker {
         let mut ticking = true;
         let mut accepted_since_tick = false;
         while accepting || !connections.is_empty() {
-            // Read the log flush deadline on every iteration. A connection task adds its log line when it
-            // finishes, which also wakes this loop.
+            // A connection task adds its log line when it finishes. That, or the next tick, wakes this loop.
             let flush_deadline = worker.log_buffer.borrow().flush_deadline();
             tokio::select! {
                 biased;
@@ -171,9 +171,11 @@ impl TcpWorker {
                     ticking = std::mem::take(&mut accepted_since_tick);
                     tick.as_mut().reset(Instant::now() + WAKEUP_AVOIDANCE_TIMER_INTERVAL);
                 }
-                () = sleep_until(flush_deadline.unwrap_or_else(Instant::now)), if flush_deadline.is_some() => worker.flush_log(),
-                Some(_) = connections.join_next() => {}
+                Some(()) = OptionFuture::from(flush_deadline.map(sleep_until)) => worker.flush_log(),
+                // While connections arrive, finished tasks are collected below, which saves an iteration for each.
+                Some(_) = connections.join_next(), if !(ticking && accepting) => {}
             }
+            while connections.try_join_next().is_some() {}
         }
         connections.shutdown().await;
         worker.flush_log();
