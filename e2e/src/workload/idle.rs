@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -27,7 +27,7 @@ pub struct IdleArgs {
 }
 
 impl IdleArgs {
-    /// Repeats forever, and prints `UNIX-TIME idle ok` or `UNIX-TIME idle failed ERROR` for each call.
+    /// Repeats forever, and prints `UNIX-TIME idle ok|wrong|failed [DETAIL]` for each call.
     pub(super) async fn run(self) -> Result<()> {
         let mut pool: Vec<Option<TcpStream>> = (0..self.connections).map(|_| None).collect();
         let mut pause = Duration::ZERO;
@@ -36,10 +36,11 @@ impl IdleArgs {
                 let result = timeout(CALL_TIMEOUT, self.echo(slot.take(), index)).await;
                 let now = UNIX_EPOCH.elapsed()?.as_secs();
                 match result.context("no reply").flatten() {
-                    Ok(stream) => {
+                    Ok(Some(stream)) => {
                         *slot = Some(stream);
                         print_result(&format!("{now} idle ok"))?;
                     }
+                    Ok(None) => print_result(&format!("{now} idle wrong the echo differs from the message"))?,
                     Err(error) => print_result(&format!("{now} idle failed {error:#}"))?,
                 }
                 sleep(pause).await;
@@ -48,7 +49,8 @@ impl IdleArgs {
         }
     }
 
-    async fn echo(&self, stream: Option<TcpStream>, index: usize) -> Result<TcpStream> {
+    /// Returns the connection if the reply is correct.
+    async fn echo(&self, stream: Option<TcpStream>, index: usize) -> Result<Option<TcpStream>> {
         let mut stream = match stream {
             Some(stream) => stream,
             None => TcpStream::connect(&self.address).await?,
@@ -58,7 +60,6 @@ impl IdleArgs {
         stream.write_all(format!("*2\r\n$4\r\nECHO\r\n{message}").as_bytes()).await?;
         let mut reply = vec![0; message.len()];
         stream.read_exact(&mut reply).await?;
-        ensure!(reply == message.as_bytes(), "the echo differs from the message");
-        Ok(stream)
+        Ok((reply == message.as_bytes()).then_some(stream))
     }
 }
