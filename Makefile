@@ -404,9 +404,9 @@ bench-report: ## Run `bench`, `bench-redis` and `bench-cluster` for docs/referen
 	$(MAKE) --keep-going --jobs=1 bench-cluster bench bench-redis
 
 .PHONY: bench-cluster
-bench-cluster: ## Measure pod startup, route changes and idle memory in a cluster with release images (needs root)
+bench-cluster: ## Measure pod startup, route changes, and idle memory and CPU in a cluster with release images (needs root)
 	IMAGES_BIN= e2e/cluster/images
-	TESTS="mesh scenarios" e2e/run startup:: footprint:: route_change_propagates --nocapture
+	TESTS="mesh scenarios" e2e/run startup:: footprint:: rest:: route_change_propagates --nocapture
 
 .PHONY: bench-mesh
 bench-mesh: ## Benchmark two sidecars with mutual TLS, and compare with pairs of HAProxies and Envoys
