@@ -4,8 +4,11 @@
 BEGIN { FS = "\t" }
 FNR == NR {
   if (/^#/) next
-  if (NF != 6 || $4 !~ /^at (most|least)$/ || !is_number($5)) {
+  if (NF != 7 || $4 !~ /^at (most|least)$/ || !is_number($5) || !is_number($6)) {
     print "bench: line " FNR " of limits.tsv lacks the columns that its header describes" >"/dev/stderr"
+    has_failed = 1
+  } else if ($5 != $6 && ($4 == "at most" ? $5 >= 1.15 * $6 : $5 <= 0.85 * $6)) {
+    print "bench: line " FNR " of limits.tsv would miss a regression of 15%; tighten it, or limit a count instead" >"/dev/stderr"
     has_failed = 1
   } else if (index(" " cases " ", " " $1 " ")) limit[++limits] = $0
   next
@@ -18,7 +21,7 @@ END {
   if (limits) print "\n### Limits\n\n| Case | Measurement | Result | Limit | Met |\n|---|---|---|---|---|"
   for (l = 1; l <= limits; l++) {
     split(limit[l], column)
-    check(column[1], column[2], column[3], column[4], column[5], column[6])
+    check(column[1], column[2], column[3], column[4], column[5], column[7])
   }
   exit has_failed
 }

@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # Checks the machine's prerequisites and describes it for the report.
 
-PACKAGES=(nginx-light:nginx wrk iproute2:ip nftables:nft procps:sysctl redis-server nghttp2-client:h2load curl openssl python3 gcc)
+PACKAGES=(nginx-light:nginx wrk iproute2:ip nftables:nft procps:sysctl redis-server nghttp2-client:h2load curl openssl python3 gcc
+  strace valgrind)
 
 # kube-proxy's rules make the kernel track every connection, on loopback too.
 require_no_cluster() {

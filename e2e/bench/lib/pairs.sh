@@ -98,8 +98,8 @@ start_mesh_proxy() {
       mkdir -m 777 "$WORK/$name"
       cp -a "$WORK/mesh/identity" "$WORK/$name"
       # The operator passes `Transparent` for `capture: Redirect`.
-      command=(env "POD_IP=${POD_IP[$2]}" "$WORK/sidecar" run --config "${3:-$WORK/mesh/sidecar-mesh.yaml}" --threads "$THREADS"
-        --state-dir "$WORK/$name" --mesh Transparent)
+      command=(env "POD_IP=${POD_IP[$2]}" "${SIDECAR_WRAPPER[@]}" "$WORK/sidecar" run --config "${3:-$WORK/mesh/sidecar-mesh.yaml}"
+        --threads "$THREADS" --state-dir "$WORK/$name" --mesh Transparent)
       ;;
     haproxy) command=("${HAPROXY[@]}" -db -f "$config.cfg") ;;
     envoy) command=("$WORK/envoy" -c "$config.yaml" "${ENVOY_FLAGS[@]}") ;;

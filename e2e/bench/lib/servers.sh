@@ -10,6 +10,8 @@ TLS13_CIPHER=TLS_AES_128_GCM_SHA256
 # the sidecar runs once per configuration.
 BACKEND_PORTS=(direct direct-2 direct-3 direct-h2 direct-h2-2 direct-h2-3 direct-sink)
 PROXY_PORTS=(ours ours-h2 ours-clients haproxy haproxy-splice haproxy-h2 haproxy-clients nginx nginx-clients envoy envoy-h2 floor)
+# The command under which sidecars run, if any.
+SIDECAR_WRAPPER=()
 declare -A PORTS=() ADMIN_PORTS=()
 EC_KEY=(-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes)
 
@@ -118,7 +120,7 @@ prepare_sidecar() {
   render_config "$file"
   free_port
   ADMIN_PORTS[$1]=$PORT
-  SIDECAR_COMMAND=("$WORK/sidecar" run --config "$WORK/$file" --threads "$THREADS" --admin-address "127.0.0.1:$PORT")
+  SIDECAR_COMMAND=("${SIDECAR_WRAPPER[@]}" "$WORK/sidecar" run --config "$WORK/$file" --threads "$THREADS" --admin-address "127.0.0.1:$PORT")
 }
 
 # start_nginx NAME CONFIG: starts nginx with a separate directory for its PID file and temporary files.
