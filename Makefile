@@ -32,9 +32,9 @@ demo: ## Start a cluster, install the operator, and show all four parts and the 
 # Each argument of hack/test is a stage. Within a stage, the lists between `+` run in parallel.
 LINT := lint-rust+lint-scripts
 FIRST_TIER := build-tests test-sockets+test-libs+test-api,test-chart,test-link
-SERVERS := build-server-tests test-s3,test-instructions+test-privileged,test-databases,test-transparency
+SERVERS := build-server-tests test-s3+test-privileged,test-transparency
 # .ci/run leaves these to `qualify`.
-SLOW_SERVERS := test-faults,test-protocols+test-unsafe,test-chart-go,test-chart-monitoring test-kernels-short
+SLOW_SERVERS := test-faults,test-protocols,test-databases+test-unsafe,test-instructions,test-chart-go,test-chart-monitoring test-kernels-short
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/$(shell rustc -vV | sed -n 's/^host: //p')/debug
 
 # `test-sockets` runs every integration test except these, which need more than loopback and have their own targets.
@@ -51,8 +51,9 @@ IPV6_SCENARIOS += --skip=examples::all_in_one
 # These scenarios wait for minutes, need their own image, a browser or the whole cluster, or vary one that remains.
 SLOW_SCENARIOS := applications:: dashboard:: databases:: cache::ten_times cache_group::eight_pods \
 	all_parts::one_policy_permissive all_parts::one_policy_strict all_parts::several_policies_without_mesh \
-	all_parts::several_policies_permissive drill::backend_slower drill::full_store drill::healthy_shop \
-	mesh_switching::no_failures_with_hosts_file
+	all_parts::several_policies_permissive drill:: mesh_switching::no_failures_with_hosts_file \
+	examples::inbound_rollout_with_regular examples::tls_renewal key_value::groups_are_isolated key_value::named_store \
+	key_value::synced_files mesh_access::network_policy mesh_addresses::one_policy
 # Many tests wait on sockets and timers, so use more test threads than there are cores. The runner unlocks libtest's
 # --report-time; setting the variable for cargo itself would rebuild dependencies.
 TEST := hack/with-tools $(CARGO) --config 'target."cfg(all())".runner=["env","RUSTC_BOOTSTRAP=1"]' test --workspace --no-fail-fast
@@ -83,7 +84,7 @@ test-unit: ## Run only the Rust tests of `test`
 	hack/test build-tests test-sockets+test-libs+test-api
 
 .PHONY: test-servers
-test-servers: ## Run the S3, database, transparency and privileged tests, and check instructions per request (needs root, no cluster)
+test-servers: ## Run the S3, transparency and privileged tests (needs root, no cluster)
 	hack/test $(SERVERS)
 
 .PHONY: build
@@ -96,7 +97,7 @@ build-tests:
 
 .PHONY: build-server-tests
 build-server-tests:
-	$(CARGO) test --workspace --no-run $(addprefix --test=,databases s3)
+	$(CARGO) test --workspace --no-run --test=s3
 
 .PHONY: test-images
 test-images: build
