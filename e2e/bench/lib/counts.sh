@@ -64,7 +64,12 @@ count_mesh() {
   count_work "mesh http" load_mesh saturate -count 1
   count_work "mesh grpc" load_mesh unary -rate 50
   count_work "mesh connect" load_mesh connect -rate 25
-  count_work "mesh bulk" load_mesh_download
+  # A TCP download is cut off after its time. Under callgrind, much of its data would still be in buffers by then.
+  if [[ $COUNTER == instructions ]]; then
+    count_work "mesh get" load_mesh_download get -count 1
+  else
+    count_work "mesh bulk" load_mesh_download bulk
+  fi
 }
 
 # count_work FIGURE LOAD...: the load sets UNITS to the number of its calls, or of its MiB. Round 0 is the warm-up.
@@ -136,6 +141,6 @@ load_mesh() {
 }
 
 load_mesh_download() {
-  load_mesh bulk
+  load_mesh "$@"
   UNITS=$(divide "$UNITS" $((1 << 20)))
 }
