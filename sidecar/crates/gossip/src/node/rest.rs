@@ -1,7 +1,7 @@
 //! Lets a node that has nothing to replicate skip its ticks. Waking an idle thread costs more than a round.
 //!
 //! A node at rest ticks a little more often than the reply timeout, and then contacts all peers that it has dialed.
-//! No connection stays silent for longer than on a busy node, so a dead peer is noticed as soon.
+//! As on a busy node, a connection closes after about two reply timeouts of silence.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl Node {
     /// Postpones the next round if the node can rest, and returns whether it did.
     pub(super) fn try_rest(&mut self, now: Now) -> bool {
         let state = self.data_state();
-        // The peers saw the previous change at slightly different times.
+        // Peers may have started to rest before this node, so wake them after half of the quiet period.
         if let Some((_, since)) = self.rest.unchanged_since.take_if(|(previous, _)| *previous != state)
             && now.monotonic >= since + self.timings.reply_timeout
         {

@@ -58,7 +58,7 @@ pub(crate) struct CacheCall<'a> {
     pub(crate) cache: &'a HttpCacheLayer,
     pub(crate) group: Option<Rc<GroupClient>>,
     pub(crate) request: CacheRequest,
-    /// Set if the origin has already been asked, because the object used to be [too small](super::small).
+    /// Set if the origin has already been asked, because the last response was [too small](super::small).
     pub(crate) origin_result: Option<Box<Result<UpstreamExchange, ForwardError>>>,
 }
 

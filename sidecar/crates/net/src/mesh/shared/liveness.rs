@@ -63,7 +63,7 @@ impl LivenessMonitor {
         }
     }
 
-    /// Skips the check that follows a write, unless an earlier one has raised a doubt.
+    /// Skips the check that follows a write, unless the last one found unacknowledged data or silence.
     pub(super) fn stop_watching(&mut self, now: Instant) {
         if !self.had_unacked_data && !self.liveness.is_silent() {
             (self.is_watching, self.next_check) = (false, now + KEEPALIVE_TIMEOUT);
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stops_watching_only_without_doubt() {
+    fn keeps_watching_unacknowledged_data() {
         let now = Instant::now();
         let mut monitor = LivenessMonitor::new(now);
         monitor.record_write(now);
