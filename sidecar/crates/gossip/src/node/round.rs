@@ -69,9 +69,11 @@ impl RoundScheduler {
         self.postponed_until
     }
 
-    /// Brings the next round forward to `now`.
+    /// Brings the next round forward to `now`. A postponed round stays marked as such, because its tick must make up
+    /// for the probes that the rest has skipped.
     pub(super) fn expedite_next_round(&mut self, now: Duration) {
-        self.schedule_next_round(self.next_round.min(now));
+        self.next_round = self.next_round.min(now);
+        self.postponed_until = self.postponed_until.map(|until| until.min(now));
     }
 
     /// Returns whether it is time to replace a peer connection with a new one. If so, also schedules the next

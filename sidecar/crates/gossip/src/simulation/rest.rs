@@ -2,11 +2,13 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use super::{World, propagation::PUSH_FRAME_KIND};
+use super::{World, guarantees::isolate, propagation::PUSH_FRAME_KIND};
 use crate::{Node, NodeStatus, WriteCondition};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SEEDS: u64 = 60;
+/// Two reply timeouts. A busy node also takes up to one round to send its probe, and one to see the timeout.
+const MAX_SILENCE: Duration = Duration::from_millis(20_000 + 2 * 1_200);
 
 /// Starts two to twelve nodes, and leaves them alone for one to two minutes.
 fn idle_group(seed: u64) -> World {
@@ -43,9 +45,21 @@ fn idle_node_skips_most_rounds() {
 fn idle_node_notices_silent_peers_in_two_reply_timeouts() {
     for seed in 0..SEEDS {
         let mut world = idle_group(seed);
-        world.network.blocked_links.extend((1..world.hosts.len()).flat_map(|peer| [(0, peer), (peer, 0)]));
-        // A busy node also takes up to one round to send its probe, and one to see the timeout.
-        world.run(20 * SECOND + 2 * SECOND.mul_f64(1.2));
+        isolate(&mut world, 0);
+        world.run(MAX_SILENCE);
+        assert_eq!(status(&world, 0).connected_peers, 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn member_update_does_not_delay_noticing_silent_peers() {
+    for seed in 0..SEEDS {
+        let mut world = idle_group(seed);
+        isolate(&mut world, 0);
+        let update_after = MAX_SILENCE.mul_f64(world.rng.f64());
+        world.run(update_after);
+        world.set_members(0, &world.hosts.iter().map(|host| host.address).collect());
+        world.run(MAX_SILENCE - update_after);
         assert_eq!(status(&world, 0).connected_peers, 0, "seed {seed}");
     }
 }
