@@ -108,7 +108,8 @@ impl AdmissionRequest {
 }
 
 /// The AdmissionReview that the webhook returns.
-/// \n`kube::core::admission` is not used because it serializes the patch as a JSON array of numbers. The API
+///
+/// `kube::core::admission` is not used because it serializes the patch as a JSON array of numbers. The API
 /// specifies base64, which is less than half the size.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -707,7 +707,8 @@ impl<'a> PolicyResolver<'a> {
 }
 
 /// Returns `true` if the `balance` algorithm takes precedence over the Service's session affinity.
-/// \n`SourceHash` does not. It also asks for affinity, but cannot provide it because all clients share one
+///
+/// `SourceHash` does not. It also asks for affinity, but cannot provide it because all clients share one
 /// loopback address.
 fn overrides_session_affinity(balance: L4BalanceAlgorithm) -> bool {
     ![L4BalanceAlgorithm::default(), L4BalanceAlgorithm::SourceHash].contains(&balance)

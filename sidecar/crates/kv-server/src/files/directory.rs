@@ -159,7 +159,8 @@ impl ManagedDirectory {
 
     /// Creates the directory on disk and updates its `FileState`. Call this after publishing the directory's
     /// files.
-    /// \n`file_without_key` is a file on disk whose key is missing from the store. It is reported as a
+    ///
+    /// `file_without_key` is a file on disk whose key is missing from the store. It is reported as a
     /// problem.
     pub(super) fn create_dir_and_update_state(&self, file_without_key: Option<&FilePath>) {
         if !self.has_key_listing {

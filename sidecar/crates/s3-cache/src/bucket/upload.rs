@@ -51,7 +51,8 @@ pub(super) struct PieceUpload {
 impl PieceUpload {
     /// Starts uploading one piece of a response. If `lookup` is set, the upload first waits for that index
     /// lookup to complete.
-    /// \n`upload_queue_permits` limits how many blocks the whole response can queue. `since` is the time at
+    ///
+    /// `upload_queue_permits` limits how many blocks the whole response can queue. `since` is the time at
     /// which the response started.
     pub(super) fn start(
         context: &Arc<FillContext>,
