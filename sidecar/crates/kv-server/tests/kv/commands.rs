@@ -1,21 +1,26 @@
 //! Tests the `sidecar conf` and `sidecar kv status` commands against a real store.
 
-use std::process::{Command, Stdio};
+use std::{
+    process::{Command, Stdio},
+    time::Duration,
+};
 
-use testkit::program::sidecar_path;
+use testkit::{program::sidecar_path, timeout_or_panic};
 use tokio::task::spawn_blocking;
 
 use crate::support::{TestStore, with_step_timeout};
+
+/// This only ends a hung command. A debug build needs a second of CPU time to encode a large export, and on a busy
+/// machine it gets a twentieth of a core.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Runs the sidecar binary and returns its exit code, stdout and stderr.
 async fn run_cli(arguments: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new(sidecar_path());
     command.args(arguments);
     // Use a blocking thread, because the test's runtime must keep serving the store's sockets.
-    let output = with_step_timeout("the command to exit", spawn_blocking(move || command.output()))
-        .await
-        .unwrap()
-        .unwrap();
+    let task = spawn_blocking(move || command.output());
+    let output = timeout_or_panic(COMMAND_TIMEOUT, "the command to exit", task).await.unwrap().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
