@@ -280,13 +280,9 @@ async fn check_random_ranges(seed: u64, fixture: PartlyCached) {
     const SIZE: usize = 6 * MIB;
     let mut rng = Rng::with_seed(seed);
     // The content type names the version, so that the head is checked against the body.
-    let version = |number: usize| {
-        OriginObject::new(
-            fixture.content.slice(number..number + SIZE),
-            &number.to_string(),
-            OLD_MTIME + number as i64,
-        )
-    };
+    let content = |number: usize| fixture.content.slice(number..number + SIZE);
+    let version =
+        |number: usize| OriginObject::new(content(number), &number.to_string(), OLD_MTIME + number as i64);
     let origin = &fixture.cached.origin;
     origin.state().objects.insert(PATH.to_owned(), version(0));
     let current = || origin.state().objects[PATH].content_type.parse::<usize>().unwrap();
@@ -320,7 +316,7 @@ async fn check_random_ranges(seed: u64, fixture: PartlyCached) {
             assert_eq!(response.status(), 206, "step {step}: {request}");
             let number = response.header("content-type").unwrap().parse().unwrap();
             assert!([before, current()].contains(&number), "step {step}: outdated {request}");
-            assert!(response.body == version(number).content[range], "step {step}: {request}");
+            assert!(response.body == content(number)[range], "step {step}: {request}");
             partial_hits += usize::from(response.header("cache-status").unwrap().contains("partial-hit"));
         }
     }
