@@ -4,7 +4,7 @@ use std::{fmt, iter, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use crds::{
-    names::{SIDECAR_CONTAINER, annotations, labels},
+    names::{SIDECAR_CONTAINER, annotations},
     policy::{SidecarPolicy, conditions},
 };
 use e2e::{Namespace, Operator};
@@ -182,7 +182,7 @@ async fn release_policy(ns: &Namespace, server: &str) -> Result<()> {
         ns.api::<SidecarPolicy>().delete(&previous, &DeleteParams::default()).await?;
     }
     let pod = server_pod(ns, server).await?;
-    let applied = pod.labels().get(labels::MAIN_POLICY_NAME);
+    let applied = pod.annotations().get(annotations::INJECTED_POLICY);
     ensure!(applied == Some(&name), "{} has the policy {applied:?} instead of {name}", pod.name_any());
     Ok(())
 }
