@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use super::{World, guarantees::isolate, propagation::PUSH_FRAME_KIND};
+use super::{World, propagation::PUSH_FRAME_KIND};
 use crate::{Node, NodeStatus, WriteCondition};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -26,6 +26,11 @@ fn idle_group(seed: u64) -> World {
     world
 }
 
+/// Removes all nodes but the first, without closing their connections. A blocked link would still deliver a close.
+fn silence_peers(world: &mut World) {
+    world.hosts[1..].iter_mut().for_each(|host| host.node = None);
+}
+
 fn status(world: &World, host: usize) -> NodeStatus {
     world.hosts[host].node.as_ref().unwrap().status(world.clock(host))
 }
@@ -45,7 +50,7 @@ fn idle_node_skips_most_rounds() {
 fn idle_node_notices_silent_peers_in_two_reply_timeouts() {
     for seed in 0..SEEDS {
         let mut world = idle_group(seed);
-        isolate(&mut world, 0);
+        silence_peers(&mut world);
         world.run(MAX_SILENCE);
         assert_eq!(status(&world, 0).connected_peers, 0, "seed {seed}");
     }
@@ -55,7 +60,7 @@ fn idle_node_notices_silent_peers_in_two_reply_timeouts() {
 fn member_update_does_not_delay_noticing_silent_peers() {
     for seed in 0..SEEDS {
         let mut world = idle_group(seed);
-        isolate(&mut world, 0);
+        silence_peers(&mut world);
         let update_after = MAX_SILENCE.mul_f64(world.rng.f64());
         world.run(update_after);
         world.set_members(0, &world.hosts.iter().map(|host| host.address).collect());
