@@ -23,8 +23,13 @@ def trust(home: str, root: str) -> None:
 
 def show(browser: Browser, url: str) -> None:
     browser.tools("Network.enable")
-    browser.call("/url", {"url": url})
-    assert browser.run("return isSecureContext"), "the browser complains"
+    # Chromium aborts a load if any of the machine's addresses changes, as when a pod starts.
+    for _ in range(20):
+        browser.call("/url", {"url": url})
+        text = browser.run("return document.body.innerText")
+        if "ERR_NETWORK_CHANGED" not in text:
+            break
+    assert browser.run("return isSecureContext"), text
     origin = urllib.parse.urljoin(url, "/").rstrip("/")
     print(browser.tools("Network.getCertificate", origin=origin)["tableNames"][0], flush=True)
 
