@@ -25,8 +25,6 @@ const READERS: [&str; 2] = ["reader-a", "reader-b"];
 /// Each tier has its own listener, so that a hit in one cannot hide a miss in the other.
 const DISK_PORT: u16 = 9001;
 const BUCKET_PORT: u16 = 9002;
-/// This version can lose the result of a bucket lookup, and then uploads an object that the bucket already has.
-const LOST_LOOKUP_VERSION: &str = "e50d4669";
 
 pub(crate) struct Storage<'a> {
     ns: &'a Namespace,
@@ -65,7 +63,7 @@ impl<'a> Storage<'a> {
                 self.wait_until(reader, &format!("expect_hits {step}")).await?;
             }
             let (_, metrics) = self.ns.http_get(reader, ADMIN_PORT, "/metrics").await?;
-            ensure_no_refills(&metrics, version).context(reader)?;
+            ensure_no_refills(&metrics).context(reader)?;
             self.step += 1;
             self.add_data().await?;
         }
@@ -124,17 +122,12 @@ impl<'a> Storage<'a> {
 }
 
 /// A bucket lookup that times out is a miss, and excuses one fill. An unreadable entry is not such a failure.
-fn ensure_no_refills(metrics: &str, version: &str) -> Result<()> {
+fn ensure_no_refills(metrics: &str) -> Result<()> {
     let fills = metric_values(metrics, "sidecar_cache_fills_total");
     let disk_fills = metric_values(metrics, r#"sidecar_cache_fills_total{store="/data/"#);
     let failures = metric_sum(metrics, "sidecar_cache_store_failures_total");
-    let is_bucket_intact = if version == LOST_LOOKUP_VERSION {
-        metric_sum(metrics, "sidecar_cache_evicted_total") == 0.0
-    } else {
-        fills.iter().sum::<f64>() <= failures
-    };
     ensure!(
-        fills.len() == 2 && disk_fills == [0.0] && is_bucket_intact,
+        fills.len() == 2 && disk_fills == [0.0] && fills.iter().sum::<f64>() <= failures,
         "the caches were refilled: {:#?}",
         metrics.lines().filter(|line| line.starts_with("sidecar_cache_")).collect::<Vec<_>>()
     );
