@@ -86,7 +86,12 @@ impl Pebble {
             directory,
             _processes: [resolver, server],
         };
-        retry_with_timeout(STEP_TIMEOUT, "Pebble is ready", || instance.root_certificate().map(Some))?;
+        retry_with_timeout(STEP_TIMEOUT, "Pebble and its DNS server are ready", || {
+            for port in [port, dns, dns_management] {
+                TcpStream::connect(local(port))?;
+            }
+            instance.root_certificate().map(Some)
+        })?;
         Ok(instance)
     }
 
