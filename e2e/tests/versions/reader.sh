@@ -1,5 +1,5 @@
 # shellcheck shell=busybox
-# The commands that storage.rs runs in a reader. Those with an argument take the number of a step.
+# The commands that storage.rs runs in a reader. An argument is the number of a step, unless stated otherwise.
 STORE=http://127.0.0.1:7070
 POD=$(hostname)
 
@@ -27,6 +27,12 @@ object() { seq "$1" 400000; }
 upload() {
   object "$1" >/tmp/upload
   s3 --upload-file /tmp/upload "http://127.0.0.1:${PORTS%% *}/data/step-$1"
+}
+
+# look_up OBJECT: a HEAD starts the bucket's lookup and stores nothing. The lookup times out after 250 ms.
+look_up() {
+  s3 --head -o /dev/null "http://127.0.0.1:${PORTS##* }/data/$1"
+  sleep 1
 }
 
 expect_hits() {

@@ -25,6 +25,9 @@ const READERS: [&str; 2] = ["reader-a", "reader-b"];
 /// Each tier has its own listener, so that a hit in one cannot hide a miss in the other.
 const DISK_PORT: u16 = 9001;
 const BUCKET_PORT: u16 = 9002;
+/// This version can lose a bucket lookup that ends just as the origin answers a GET, and then uploads an object
+/// that the bucket already has. Its readers look each object up before they read it.
+const LOST_LOOKUP_VERSION: &str = "e50d4669";
 
 pub(crate) struct Storage<'a> {
     ns: &'a Namespace,
@@ -59,6 +62,9 @@ impl<'a> Storage<'a> {
             self.start_reader(reader, version).await?;
             for step in 0..=self.step {
                 self.run(reader, &format!("expect_keys {step}")).await?;
+                if version == LOST_LOOKUP_VERSION {
+                    self.run(reader, &format!("look_up step-{step}")).await?;
+                }
                 // A first read does not wait for the bucket's index if the origin answers sooner.
                 self.wait_until(reader, &format!("expect_hits {step}")).await?;
             }
@@ -85,7 +91,8 @@ impl<'a> Storage<'a> {
         let volume = self.volumes.path().join(name);
         fs::create_dir_all(&volume)?;
         fs::set_permissions(&volume, Permissions::from_mode(0o777))?;
-        let mut pod = all_parts::shell_pod(name, &script("run_load"));
+        let command = if version == LOST_LOOKUP_VERSION { "look_up numbers; run_load" } else { "run_load" };
+        let mut pod = all_parts::shell_pod(name, &script(command));
         pod["metadata"]["labels"]["app"] = json!("reader");
         pod["spec"]["volumes"] = json!([{"name": "data", "hostPath": {"path": volume}}]);
         self.ns.apply(&[with_injection_enabled(pod)]).await?;
