@@ -423,7 +423,7 @@ bench-l4: ## Benchmark TCP listeners, and compare with HAProxy and nginx
 
 .PHONY: bench-operator
 bench-operator: ## Benchmark the operator against a real API server with thousands of pods and hundreds of policies
-	e2e/bench/run webhook operator operator-lookups
+	e2e/bench/run webhook operator counts-operator operator-lookups
 
 .PHONY: bench-kv
 bench-kv: ## Benchmark the key-value store: compared with Valkey and Redis, and in replicated groups

@@ -7,6 +7,7 @@ declare -A RUST_CASES=(
   ["webhook"]=webhook
   ["operator"]=scale
   ["operator-lookups"]="scale --lookups"
+  ["counts-operator"]="scale --instructions"
   ["watches"]=watches
 )
 

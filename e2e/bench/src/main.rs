@@ -3,6 +3,7 @@
 //! They are an ordinary binary, because `cargo bench` would enable the features of the tests, and so measure another
 //! build than the released one.
 
+mod callgrind;
 mod figures;
 mod identity;
 mod scale;

@@ -3,6 +3,7 @@
 //!
 //! The pods never run; only the operator's work is measured.
 
+mod instructions;
 mod lookups;
 mod population;
 mod replica;
@@ -46,6 +47,9 @@ pub(crate) struct Options {
     /// Measure address lookups instead, with 10,000 pods and 2,000 sidecars
     #[arg(long)]
     lookups: bool,
+    /// Count the instructions per new pod and per admission instead; needs valgrind
+    #[arg(long, conflicts_with = "lookups")]
+    instructions: bool,
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
@@ -54,6 +58,9 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     if options.lookups {
         let namespace_count = if options.quick { 10 } else { 100 };
         return figures::report("lookup", &runtime.block_on(lookups::measure(&server, namespace_count))?);
+    }
+    if options.instructions {
+        return figures::report("operator-counts", &runtime.block_on(instructions::measure(&server))?);
     }
     let mut measurements = Vec::new();
     let result = runtime.block_on(measure(&server, options, &mut measurements));

@@ -2,10 +2,11 @@
 
 use std::{ops::Range, pin::pin, time::Duration};
 
+use crds::names::annotations::INJECTED_POLICY;
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, Service};
 use kube::{
-    Api, Client, Resource,
+    Api, Client, Resource, ResourceExt,
     api::{Patch, PatchParams, PostParams},
     core::DynamicObject,
     discovery::ApiResource,
@@ -70,6 +71,17 @@ impl ClusterFixture {
         self.create_pod(LARGE_NAMESPACE, name, 0, opted_in).await
     }
 
+    /// Sends an opted-in pod through admission without storing it, and fails unless it gets a sidecar.
+    pub(crate) async fn admit_pod(&self) -> Result<(), BenchError> {
+        let pods = Api::<Pod>::namespaced(self.client.clone(), LARGE_NAMESPACE);
+        let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+        let pod = pods.create(&dry_run, &self.pod("admitted", 0, true)?).await?;
+        if !pod.annotations().contains_key(INJECTED_POLICY) {
+            return Err("the webhook did not inject the pod".into());
+        }
+        Ok(())
+    }
+
     async fn create_pod(
         &self,
         namespace: &str,
@@ -77,19 +89,22 @@ impl ClusterFixture {
         number: usize,
         opted_in: bool,
     ) -> Result<(), BenchError> {
+        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
+        pods.create(&PostParams::default(), &self.pod(name, number, opted_in)?).await?;
+        Ok(())
+    }
+
+    fn pod(&self, name: &str, number: usize, opted_in: bool) -> serde_json::Result<Pod> {
         let policies = self.policy_count.load(std::sync::atomic::Ordering::Relaxed);
         let team = format!("team-{}", number % policies);
         let annotations = if opted_in { json!({"sidecar.io/inject": "true"}) } else { json!({}) };
-        let pod = json!({
+        serde_json::from_value(json!({
             "metadata": {"name": name, "labels": {TEAM_LABEL: team, "app": "web"}, "annotations": annotations},
             "spec": {
                 "serviceAccountName": "default",
                 "containers": [{"name": "app", "image": "app:1", "ports": [{"containerPort": 8080}]}],
             },
-        });
-        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
-        pods.create(&PostParams::default(), &serde_json::from_value(pod)?).await?;
-        Ok(())
+        }))
     }
 
     /// Creates `count` namespaces with one opted-in pod each.

@@ -2,9 +2,10 @@
 //! killed on drop.
 
 use std::{
-    env,
+    env, io,
     net::{Ipv4Addr, SocketAddr},
-    process::{Child, Stdio},
+    path::PathBuf,
+    process::{Child, Command, Stdio},
     time::Duration,
 };
 
@@ -21,7 +22,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::BenchError;
+use crate::{BenchError, callgrind::Callgrind};
 
 const NAMESPACE: &str = "sidecar-system";
 const WEBHOOK_CONFIG_NAME: &str = "scale";
@@ -40,6 +41,14 @@ pub(crate) struct OperatorProcess {
 impl OperatorProcess {
     /// Starts the operator and waits until it is ready.
     pub(crate) async fn start(server: &ApiServer) -> Result<Self, BenchError> {
+        Self::spawn(server, kill_on_parent_exit(&operator_path()?)).await
+    }
+
+    pub(crate) async fn start_under(server: &ApiServer, callgrind: &Callgrind) -> Result<Self, BenchError> {
+        Self::spawn(server, callgrind.command(&operator_path()?)).await
+    }
+
+    async fn spawn(server: &ApiServer, mut command: Command) -> Result<Self, BenchError> {
         let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": NAMESPACE}}))?;
         Api::all(server.client().await?).create(&PostParams::default(), &namespace).await?;
         let directory = tempfile::tempdir()?;
@@ -49,7 +58,7 @@ impl OperatorProcess {
         std::fs::write(directory.path().join("tls.key"), certified.signing_key.serialize_pem())?;
         let [webhook, identity, admin] =
             [(); 3].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())));
-        let process = kill_on_parent_exit(&env::current_exe()?.with_file_name("operator"))
+        let process = command
             .args([
                 "run",
                 "--namespace",
@@ -123,12 +132,16 @@ impl Drop for OperatorProcess {
     }
 }
 
+fn operator_path() -> io::Result<PathBuf> {
+    Ok(env::current_exe()?.with_file_name("operator"))
+}
+
 async fn is_ready(admin: SocketAddr) -> bool {
     fetch(admin, "/readyz").await.is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
 }
 
 /// Returns the response to a GET request, including its headers.
-async fn fetch(admin: SocketAddr, path: &str) -> std::io::Result<String> {
+async fn fetch(admin: SocketAddr, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(admin).await?;
     stream
         .write_all(format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").as_bytes())
