@@ -104,15 +104,19 @@ process_pids() {
 
 # cpu_read PIDS...: reads the cumulative CPU time into three variables.
 #   CPU_NS       nanoseconds, for live threads only
-#   CPU_TICKS    utime + stime, which includes exited threads but is rounded to 10 ms
+#   CPU_TICKS    user and system time, which includes exited threads and children but is rounded to 10 ms
 #   CPU_THREADS  the IDs of the threads counted in CPU_NS
 cpu_read() {
   local pid task nanoseconds line fields
   CPU_NS=0 CPU_TICKS=0 CPU_THREADS=
   for pid in "$@"; do
-    read -r line <"/proc/$pid/stat"
+    if ! { read -r line <"/proc/$pid/stat"; } 2>/dev/null; then
+      # A child may exit, as nginx's cache loader does after a minute. Its parent then has its ticks.
+      [[ " ${PID[*]} " != *" $pid "* ]] || die "the measured process $pid has exited"
+      continue
+    fi
     read -ra fields <<<"${line##*) }"
-    CPU_TICKS=$((CPU_TICKS + fields[11] + fields[12]))
+    CPU_TICKS=$((CPU_TICKS + fields[11] + fields[12] + fields[13] + fields[14]))
     for task in "/proc/$pid/task/"*; do
       { read -r nanoseconds _ <"$task/schedstat"; } 2>/dev/null || continue
       CPU_NS=$((CPU_NS + nanoseconds))
