@@ -28,6 +28,11 @@ count_http() {
   count_work "http get" load_downloads ours
 }
 
+count_health() {
+  start_cache_proxies ours-checks
+  count_work health await_health_checks
+}
+
 count_l4() {
   start_l4 ours-tcp
   count_work "l4 connect" load_connections
@@ -111,6 +116,14 @@ load_small_gets() {
 load_downloads() {
   run_curl GET "$1" 16
   UNITS=$((16 * 64))
+}
+
+# Also counts the checks since the previous call, because they continue while the sidecar's counts are read.
+await_health_checks() {
+  local before=${HEALTH_CHECKS:-0}
+  sleep 10
+  HEALTH_CHECKS=$(wc -l <"$WORK/backend/counted.log")
+  UNITS=$((HEALTH_CHECKS - before))
 }
 
 load_connections() {
