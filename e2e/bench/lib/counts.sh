@@ -41,6 +41,9 @@ count_l4() {
 
 count_cache() {
   start_cache_proxies ours-near
+  await_response ours-near "${PORTS[ours-near]}" /small
+  # The bucket's first cleanup starts within 30 s, and callgrind stops all threads for seconds to translate its code.
+  [[ $COUNTER != instructions ]] || sleep 40
   count_work "cache small" load_small_gets ours-near
 }
 
