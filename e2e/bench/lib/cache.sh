@@ -132,17 +132,21 @@ measure_cache_small() {
   done
 }
 
-# Measures memory while many large responses are being written to the store.
+# Measures memory while many large responses are being written to the store. The clients must be the bottleneck on any
+# machine, or else the sockets' buffers stay empty.
 measure_cache_memory() {
-  local idle
-  say "$CACHE_CONCURRENCY concurrent downloads of 1 GiB"
-  start_proxies ours-near
-  sleep 2
-  idle=$(charged_mib ours-near)
-  peak_begin ours-near
-  curl -sS --max-time 15 --limit-rate 10M -Z --parallel-immediate --parallel-max "$CACHE_CONCURRENCY" -o /dev/null "$(url ours-near "/huge/[1-$CACHE_CONCURRENCY]")" 2>/dev/null || true
-  peak_end ours-near
-  sample "cache memory" ours 1 "$(awk -v now="$PEAK_MIB" -v idle="$idle" 'BEGIN {print now - idle}')"
+  local round idle
+  for ((round = 1; round <= ROUNDS; round++)); do
+    say "$CACHE_CONCURRENCY concurrent downloads of 1 GiB, round $round of $ROUNDS"
+    stop ours-near
+    start_proxies ours-near
+    sleep 2
+    idle=$(charged_mib ours-near)
+    peak_begin ours-near
+    download_concurrently "$CACHE_CONCURRENCY" 2M "/huge/$round-[1-$CACHE_CONCURRENCY]"
+    peak_end ours-near
+    sample "cache memory" ours "$round" "$(awk -v now="$PEAK_MIB" -v idle="$idle" 'BEGIN {print now - idle}')"
+  done
 }
 
 # Measures peak memory with slow readers of a cached object and concurrent cache fills.
