@@ -314,6 +314,16 @@ impl Socket {
         }
     }
 
+    /// Declares that the connection carries HTTP/2 streams, so that the [budget](crate::memory::BUDGET) does not count
+    /// their data twice. The caller must keep reading, even while a stream's reader is paused.
+    pub fn set_multiplexed(&self) {
+        match self.carrier() {
+            Carrier::Tcp(stream) => stream.set_multiplexed(),
+            Carrier::SharedTunnel(stream) => stream.set_multiplexed(),
+            Carrier::Unix(_) => {}
+        }
+    }
+
     pub(crate) fn has_unread_data(&self) -> bool {
         match self.carrier() {
             Carrier::SharedTunnel(stream) => stream.has_unread_data(),

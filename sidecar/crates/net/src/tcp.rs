@@ -262,6 +262,11 @@ impl AsyncTcpStream {
         self.buffers.start_with_size(self.socket.get_ref(), size);
     }
 
+    /// See [`Socket::set_multiplexed`](crate::Socket::set_multiplexed).
+    pub(crate) fn set_multiplexed(&self) {
+        self.buffers.set_multiplexed();
+    }
+
     /// Limits the bytes that wait in the kernel, and thereby the delay of the next write.
     pub(crate) fn set_max_unsent(&self, bytes: usize) {
         self.buffers.set_max_unsent(self.socket.get_ref(), bytes);

@@ -7,6 +7,9 @@
 //!
 //! The reservation of an idle holder [lapses](Reservation::lapse), although its peer keeps the window. That
 //! overcommits memory, so each kind of holder has a way to restrict itself once memory is measured to be short.
+//!
+//! A *multiplexed* buffer carries HTTP/2 streams. It is read at once, and can receive only what their windows allow.
+//! Those are reserved already, so it is [charged](Reservation::set_max_charge) no more than if its peer were nearby.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -62,6 +65,7 @@ pub struct Reservation {
     budget: &'static Budget,
     bytes: usize,
     lapsed_bytes: usize,
+    max_charge: usize,
 }
 
 /// Counts sockets or streams as open until it is dropped.
@@ -100,7 +104,7 @@ impl Budget {
 
     /// Returns an empty reservation.
     pub fn reservation(&'static self) -> Reservation {
-        Reservation { budget: self, bytes: 0, lapsed_bytes: 0 }
+        Reservation { budget: self, bytes: 0, lapsed_bytes: 0, max_charge: usize::MAX }
     }
 
     /// Waits for `bytes` that are of no use in part. The caller must apply a timeout. These may exceed the
@@ -243,12 +247,18 @@ impl Reservation {
         self.split(self.size(), 0);
     }
 
+    /// From the next change on, whatever exceeds `bytes` counts as lapsed.
+    pub(crate) fn set_max_charge(&mut self, bytes: usize) {
+        self.max_charge = bytes;
+    }
+
     /// Returns how much the holder can take, including what has lapsed.
     pub(crate) fn size(&self) -> usize {
         self.bytes + self.lapsed_bytes
     }
 
     fn split(&mut self, size: usize, charged: usize) {
+        let charged = charged.min(self.max_charge);
         update_total(&self.budget.reserved, &mut self.bytes, charged);
         update_total(&self.budget.lapsed, &mut self.lapsed_bytes, size - charged);
     }

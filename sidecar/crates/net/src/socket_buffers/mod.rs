@@ -14,7 +14,7 @@ use std::{
     net::TcpStream,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
 };
@@ -39,6 +39,7 @@ pub(crate) struct SocketBuffers {
     received: Progress,
     sent: Progress,
     sized: OnceLock<Box<Mutex<SizedSocket>>>,
+    is_multiplexed: AtomicBool,
     grown: &'static GrownSockets,
     _open: OpenCount,
 }
@@ -65,6 +66,7 @@ impl SocketBuffers {
             received: progress(),
             sent: progress(),
             sized: OnceLock::new(),
+            is_multiplexed: AtomicBool::new(false),
             grown,
             _open: grown.budget.count_open(1),
         })
@@ -86,6 +88,9 @@ impl SocketBuffers {
                         none.insert(ReceiveBuffer::new(socket, self.grown.budget, MAX_INITIAL_SIZE, now)?)
                     }
                 };
+                if self.is_multiplexed.load(Relaxed) {
+                    buffer.charge_as_nearby();
+                }
                 buffer.resize(socket, now, total)
             });
         }
@@ -126,6 +131,10 @@ impl SocketBuffers {
         } else if size < MAX_INITIAL_SIZE {
             receive::lock_initial_size(socket);
         }
+    }
+
+    pub(crate) fn set_multiplexed(&self) {
+        self.is_multiplexed.store(true, Relaxed);
     }
 
     /// Limits the unsent bytes in the kernel further than the budget does, from the next write on.

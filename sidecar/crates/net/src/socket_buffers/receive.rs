@@ -17,7 +17,7 @@ use rustix::{
 };
 
 use crate::{
-    memory::{self, Budget, DemandMeter, MAX_INITIAL_SIZE, Reservation, is_nearby},
+    memory::{self, Budget, DemandMeter, MAX_INITIAL_SIZE, MAX_PREFERRED_SIZE, Reservation, is_nearby},
     options::{self, SocketBuffer},
 };
 
@@ -151,6 +151,11 @@ impl ReceiveBuffer {
         self.reservation.size() > 0
     }
 
+    /// Lowers the charge of a multiplexed buffer, until it is found with data that nobody reads.
+    pub(super) fn charge_as_nearby(&mut self) {
+        self.reservation.set_max_charge(MAX_PREFERRED_SIZE * OVERHEAD_FACTOR);
+    }
+
     /// Adapts the buffer after `total` bytes were read. Returns after how many more bytes to call this again.
     pub(super) fn resize(&mut self, socket: &TcpStream, now: Instant, total: u64) -> io::Result<usize> {
         let budget = self.reservation.budget();
@@ -185,6 +190,7 @@ impl ReceiveBuffer {
         if is_empty {
             self.reservation.lapse();
         } else {
+            self.reservation.set_max_charge(usize::MAX);
             self.reservation.renew(self.reservation.size(), usize::MAX);
         }
         Ok(is_empty)
@@ -267,4 +273,61 @@ fn is_kernel_max(window: usize) -> bool {
 /// Sets and locks the buffer, up to twice `net.core.rmem_max`.
 fn set_size(socket: impl AsFd, size: usize) -> io::Result<()> {
     Ok(set_socket_recv_buffer_size(socket, size / OVERHEAD_FACTOR)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::Write, net::TcpListener};
+
+    use super::*;
+    use crate::memory::IDLE_PERIOD;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Returns a buffer that has just seen a fast transfer from a distant peer, its socket and the peer's.
+    fn after_transfer(seed: u64, is_multiplexed: bool) -> (ReceiveBuffer, TcpStream, TcpStream) {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let socket = listener.accept().unwrap().0;
+        let budget = Box::leak(Box::new(Budget::new(128 << 20)));
+        let start = Instant::now();
+        let round_trip = Duration::from_millis(random.u64(10..200));
+        let new = ReceiveBuffer::new(&socket, budget, MAX_INITIAL_SIZE, start).unwrap();
+        let mut buffer = ReceiveBuffer { round_trip, ..new };
+        if is_multiplexed {
+            buffer.charge_as_nearby();
+        }
+        let mut total = 0;
+        for round in 1..=random.u32(2..10) {
+            total += random.u64(MIB..4 * MIB);
+            buffer.resize(&socket, start + round_trip * round, total).unwrap();
+        }
+        (buffer, socket, peer)
+    }
+
+    #[test]
+    fn multiplexed_buffer_grows_as_far_but_is_not_charged_for_the_distance() {
+        for seed in 0..20 {
+            let [plain, multiplexed] =
+                [false, true].map(|is_multiplexed| after_transfer(seed, is_multiplexed).0);
+            assert_eq!(multiplexed.size, plain.size, "seed {seed}");
+            assert_eq!(plain.reservation.bytes(), plain.size - plain.initial_size, "seed {seed}");
+            let nearby_size = MAX_PREFERRED_SIZE * OVERHEAD_FACTOR;
+            assert_eq!(
+                multiplexed.reservation.bytes(),
+                plain.reservation.bytes().min(nearby_size),
+                "seed {seed}"
+            );
+        }
+    }
+
+    #[test]
+    fn multiplexed_buffer_that_is_not_read_is_charged_in_full() {
+        let (mut buffer, socket, mut peer) = after_transfer(0, true);
+        peer.write_all(b"unread").unwrap();
+        socket.peek(&mut [0]).unwrap();
+        assert!(!buffer.lapse_if_idle(&socket, buffer.meter.sampled_at() + IDLE_PERIOD).unwrap());
+        assert_eq!(buffer.reservation.bytes(), buffer.size - buffer.initial_size);
+    }
 }

@@ -46,6 +46,7 @@ pub struct StreamWindow {
     total_at_sample: u64,
     /// Absent unless the stream is open.
     sweeps_since_use: Option<u8>,
+    is_multiplexed: bool,
     /// Absent until the stream has used a good part of its initial window, or is expected to.
     growth: Option<Box<Growth>>,
 }
@@ -244,13 +245,18 @@ impl StreamWindow {
         }
     }
 
+    /// Declares that the stream carries HTTP/2 streams, whose own windows limit what it receives.
+    pub(crate) fn set_multiplexed(&mut self) {
+        self.is_multiplexed = true;
+    }
+
     #[inline]
     fn is_quiet(&self) -> bool {
         matches!(self.sweeps_since_use, Some(IDLE_SWEEPS..))
     }
 
     fn growth(&mut self, budget: &'static Budget, connection: &Connection, stream: StreamId) -> &mut Growth {
-        self.growth.get_or_insert_with(|| {
+        let growth = self.growth.get_or_insert_with(|| {
             Box::new(Growth {
                 stream,
                 meter: DemandMeter::new(connection.now(), EARLY_SIZE),
@@ -259,7 +265,11 @@ impl StreamWindow {
                 has_lapsed: false,
                 was_starved: false,
             })
-        })
+        });
+        if self.is_multiplexed {
+            growth.reservation.set_max_charge(MAX_PREFERRED_SIZE);
+        }
+        growth
     }
 }
 
@@ -284,6 +294,9 @@ impl Growth {
 
     fn sweep(&mut self, connection: &mut Connection, has_backlog: bool) {
         self.sweeps_since_sample = self.sweeps_since_sample.saturating_add(1);
+        if self.sweeps_since_sample >= IDLE_SWEEPS && has_backlog {
+            self.reservation.set_max_charge(usize::MAX);
+        }
         let in_use = if has_backlog { usize::MAX } else { 0 };
         self.reservation.renew(connection.window_growth(self.stream) as usize, in_use);
         if self.sweeps_since_sample >= IDLE_SWEEPS && !has_backlog && self.reservation.bytes() > 0 {

@@ -252,3 +252,27 @@ fn window_grows_for_fast_reader_and_returns_when_idle() {
         link.rest();
     }
 }
+
+#[test]
+fn multiplexed_stream_is_as_fast_and_is_charged_in_full_only_with_a_backlog() {
+    for seed in 0..10 {
+        let size = fastrand::Rng::with_seed(seed).usize(2 * MIB..32 * MIB);
+        for has_backlog in [false, true] {
+            let [plain, multiplexed] = [false, true].map(|is_multiplexed| {
+                let mut link = Link::new();
+                let id = link.request(size + usize::from(has_backlog) * MIB, size);
+                if is_multiplexed {
+                    link.downloads.get_mut(&id).unwrap().window.set_multiplexed();
+                }
+                let round_trips = link.run();
+                if has_backlog {
+                    link.rest();
+                }
+                (round_trips, link.windows.budget.reserved())
+            });
+            assert!(plain.1 > MAX_PREFERRED_SIZE, "seed {seed}");
+            let reserved = if has_backlog { plain.1 } else { MAX_PREFERRED_SIZE };
+            assert_eq!(multiplexed, (plain.0, reserved), "seed {seed}");
+        }
+    }
+}

@@ -98,17 +98,13 @@ impl Http2Session {
         peer: String,
     ) -> Self {
         let head = DecodedHead::default();
+        let socket = transport.socket().map(|stream| stream.socket());
+        socket.inspect(|socket| socket.set_multiplexed());
         Self {
-            windows: ConnectionWindows::for_socket(
-                &connection,
-                transport.socket().map(|stream| stream.socket()),
-            ),
+            windows: ConnectionWindows::for_socket(&connection, socket),
             connection,
             slots: Vec::new(),
-            send_queue: transport
-                .socket()
-                .map(|stream| stream.socket().send_queue_probe())
-                .unwrap_or_default(),
+            send_queue: socket.map(|socket| socket.send_queue_probe()).unwrap_or_default(),
             head,
             writer_waker: None,
             observer: None,

@@ -64,6 +64,7 @@ impl TunnelDriver {
         SockRef::from(&socket).set_tcp_user_timeout(Some(Keepalive::MESH.timeout()))?;
         // Older kernels only resume later.
         let _ = options::set_max_retransmit_interval(&socket, MAX_RETRANSMIT_INTERVAL);
+        socket.set_multiplexed();
         // The session limits its own output, and rustls gets more only when it has sent everything.
         tls.set_buffer_limit(None);
         let mut session = Session::new(matches!(tls, Connection::Server(_)));

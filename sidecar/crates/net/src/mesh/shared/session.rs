@@ -42,7 +42,7 @@ pub(super) struct Session {
 #[derive(Default)]
 pub(super) struct StreamState {
     pub(super) received: DataQueue,
-    window: StreamWindow,
+    pub(super) window: StreamWindow,
     /// The status of the response, on the client's side.
     pub(super) status: Option<u16>,
     /// Whether the peer has sent all of its data.

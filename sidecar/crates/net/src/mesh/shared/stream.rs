@@ -170,6 +170,10 @@ impl TunnelStream {
         self.close_reason = Reason::CANCEL;
     }
 
+    pub(crate) fn set_multiplexed(&self) {
+        self.tunnel.session.lock().stream(self.id).window.set_multiplexed();
+    }
+
     /// Returns the tunnel's socket, which other streams use too.
     pub(crate) fn socket(&self) -> &AsyncTcpStream {
         &self.tunnel.socket
