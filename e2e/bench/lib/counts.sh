@@ -43,8 +43,13 @@ count_cache() {
   start_cache_proxies ours-near
   await_response ours-near "${PORTS[ours-near]}" /small
   # The bucket's first cleanup starts within 30 s, and callgrind stops all threads for seconds to translate its code.
-  [[ $COUNTER != instructions ]] || sleep 40
+  await ours-near has_cleaned_bucket ours-near
   count_work "cache small" load_small_gets ours-near
+}
+
+has_cleaned_bucket() {
+  curl -sS --max-time 30 "http://127.0.0.1:${ADMIN_PORTS[$1]}/metrics" |
+    awk '/^sidecar_cache_cleaned_timestamp_seconds/ && $2 > 0 {cleaned = 1} END {exit !cleaned}'
 }
 
 count_disk() {
