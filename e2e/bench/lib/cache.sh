@@ -167,8 +167,15 @@ measure_cache_crowd() {
   done
 }
 
-# download_concurrently COUNT RATE PATHS: runs COUNT rate-limited downloads for up to 12 seconds.
-download_concurrently() { curl -sS --max-time 12 --limit-rate "$2" -Z --parallel-immediate --parallel-max "$1" -o /dev/null "$(url ours-near "$3")" 2>/dev/null || true; }
+# download_concurrently COUNT RATE PATHS: runs COUNT rate-limited downloads for up to 12 seconds. Fails unless each has
+# completed or is under way by then, because a failed download takes no memory.
+download_concurrently() {
+  local results timed_out=28
+  results=$(curl -sS --max-time 12 --limit-rate "$2" -Z --parallel-immediate --parallel-max "$1" -o /dev/null \
+    -w '%{http_code} %{exitcode} %{size_download}\n' "$(url ours-near "$3")" 2>/dev/null) || true
+  (($(grep -cE "^200 (0|$timed_out) [1-9]" <<<"$results") == $1)) ||
+    die "some downloads of $3 failed; their count, HTTP status and curl's exit status:" "$(cut -d ' ' -f 1,2 <<<"$results" | sort | uniq -c)"
+}
 
 # Measures a newly started sidecar reading objects that another sidecar cached.
 measure_cache_pods() {
