@@ -42,7 +42,7 @@ ENTRYPOINT ["/bin/workload"]
 
 # Debian packages neither MinIO nor Helm, so they come from conda-forge.
 FROM docker.io/mambaorg/micromamba:2.3.2 AS minio
-RUN micromamba create --yes --quiet --override-channels --channel conda-forge --prefix /tmp/minio \
+RUN micromamba create --yes --override-channels --channel conda-forge --prefix /tmp/minio \
     minio-server=2025.01.20.14.49.07
 
 # For the demo and the tutorial: MinIO, Valkey, curl and the kubectl plugin. `e2e/demo-image` builds the same servers
@@ -60,7 +60,7 @@ USER 65532:65532
 FROM docker.io/mambaorg/micromamba:2.3.2 AS client-packages
 ARG CONDA_PLATFORM=linux-64
 # Installing a package could patch its program, and macOS would then reject the signature.
-RUN CONDA_OVERRIDE_OSX=14 CONDA_PKGS_DIRS=/tmp/packages micromamba create --yes --quiet --download-only --no-deps \
+RUN CONDA_OVERRIDE_OSX=14 CONDA_PKGS_DIRS=/tmp/packages micromamba create --yes --download-only --no-deps \
       --override-channels --channel conda-forge --platform "$CONDA_PLATFORM" --prefix /tmp/unused \
       kubernetes-client=1.34 kubernetes-helm=4.2 \
     && mkdir /tmp/out && cp $(find /tmp/packages -path '*/bin/kubectl' -o -path '*/bin/helm') /tmp/out/
