@@ -275,8 +275,11 @@ test-demo: build ## Run the demo as an unprivileged user with KUBECONFIG and a r
 test-dockerfile: ## Run the Dockerfile's stages with Buildah, and the demo with stand-ins for macOS, Docker and kind (not in `test-all`; needs root)
 	e2e/dockerfile/test
 
+# The cluster's namespace has no network, so the dashboard's browser is installed first.
 .PHONY: test-ipv6
 test-ipv6: test-images ## Run the main scenarios on an IPv6-only cluster (not in `test-all`)
+	hack/install-packages chromium chromium-driver:chromedriver
+	hack/tool python-clients >/dev/null
 	CLUSTER_IP_FAMILY=ipv6 TESTS="ipv6_only scenarios" e2e/run --apart ipv6 $(IPV6_SCENARIOS)
 
 .PHONY: test-multi-node
