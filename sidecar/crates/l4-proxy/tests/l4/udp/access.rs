@@ -8,10 +8,10 @@ use crate::support::{wait_until, with_step_timeout};
 #[tokio::test]
 async fn access_log_records_expired_session() {
     let backend = UdpBackend::named("a").await;
-    let sidecar =
-        UdpSidecar::with_config(json!({"sessionTimeout": "100ms", "accessLog": {}}), &[backend.address]);
+    let sidecar = UdpSidecar::with_config(json!({"accessLog": {}}), &[backend.address]);
     let client = sidecar.new_client().await;
     assert_eq!(client.exchange("four").await, "a four");
+    sidecar.update(json!({"sessionTimeout": "100ms", "accessLog": {}}));
     let line = &sidecar.output.wait_for_json_lines(1).await[0];
     for (field, expected) in [
         ("listener", json!("test")),
@@ -67,8 +67,7 @@ async fn access_log_records_session_end_cause() {
 async fn session_logs_one_line_across_backends() {
     let one = UdpBackend::named("one").await;
     let two = UdpBackend::named("two").await;
-    let sidecar =
-        UdpSidecar::with_config(json!({"sessionTimeout": "300ms", "accessLog": {}}), &[one.address]);
+    let sidecar = UdpSidecar::with_config(json!({"accessLog": {}}), &[one.address]);
     let client = sidecar.new_client().await;
     client.exchange("1").await;
     sidecar.set_backends(&[two.address]);
@@ -76,6 +75,7 @@ async fn session_logs_one_line_across_backends() {
         while client.exchange_with_retry("1").await.0 != "two 1" {}
     })
     .await;
+    sidecar.update(json!({"sessionTimeout": "300ms", "accessLog": {}}));
     let line = &sidecar.output.wait_for_json_lines(1).await[0];
     assert_eq!(line["backend"], json!(two.address.to_string()));
     assert!(line["tries"] == 2 && line["receivedBytes"].as_u64().unwrap() >= 2, "{line}");

@@ -15,15 +15,19 @@ use crate::support::{wait_until, with_step_timeout};
 
 #[tokio::test]
 async fn session_timeout_closes_idle_session() {
-    let backend = UdpBackend::named("a").await;
+    let reply_to_two = |datagram: &[u8]| if datagram == b"two" { vec![b"a two".to_vec()] } else { vec![] };
+    let backend = UdpBackend::with_handler("127.0.0.1", reply_to_two).await;
     let sidecar = UdpSidecar::with_config(json!({"sessionTimeout": "50ms"}), &[backend.address]);
     let client = sidecar.new_client().await;
-    client.exchange("one").await;
+    // This gets no reply, because a busy machine could delay one beyond the timeout.
+    client.send("one").await;
+    wait_until("the backend gets the datagram", || backend.sources().len() == 1).await;
     wait_until("the session ends", || sidecar.listener.session_count() == 0).await;
     wait_until("the backend's session count drops", || {
         sidecar.backend_metric("backend_sessions", backend.address) < 0.5
     })
     .await;
+    sidecar.update(json!({}));
     assert_eq!(client.exchange("two").await, "a two");
     assert_eq!(sidecar.backend_metric("backend_opened_total", backend.address), 2.0);
     assert_eq!(sidecar.metric("sidecar_udp_evicted_total"), Some(0.0));
