@@ -87,15 +87,25 @@ async fn dry_run(ns: &Namespace, verb: &str, object: &Value) -> Result<e2e::Comm
     ns.kubectl(&[verb, "--dry-run=server", "-o", "json", "-f", "-"], &object.to_string()).await
 }
 
-/// Returns the webhook's warnings. A busy machine can make it run out of time, also while it fetches the pod.
+/// Returns the webhook's warnings. A busy machine can make it run out of time, also while it fetches the pod. The API
+/// server can also give up on it, without telling the client.
 async fn fetch_warnings(ns: &Namespace, edited: &Value) -> Result<String> {
     eventually(WAIT_TIMEOUT, "the webhook finishes its prediction", async || {
+        let failed_calls = failed_calls_metric(ns).await?;
         let warnings = dry_run(ns, "apply", edited).await?.require_success()?.stderr;
-        let is_incomplete =
-            warnings.contains("could not predict") || warnings.contains("workloads were checked");
+        let is_incomplete = warnings.contains("could not predict")
+            || warnings.contains("workloads were checked")
+            || failed_calls_metric(ns).await? != failed_calls;
         Ok((!is_incomplete).then_some(warnings))
     })
     .await
+}
+
+/// Returns the line that counts the policies that the API server admitted without the webhook's response.
+async fn failed_calls_metric(ns: &Namespace) -> Result<Option<String>> {
+    let metrics = ns.cluster.kubectl(&["get", "--raw", "/metrics"], "").await?.require_success()?.stdout;
+    let series = "apiserver_admission_webhook_fail_open_count{name=\"policies.sidecar.io\"";
+    Ok(metrics.lines().find(|line| line.starts_with(series)).map(str::to_owned))
 }
 
 async fn apply_and_observe(ns: &Namespace, manifest: &Value) -> Result<Observed> {
