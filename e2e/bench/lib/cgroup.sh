@@ -41,7 +41,8 @@ create_cgroup() {
     [[ ! -f $path/memory.swap.max ]] || echo 0 >"$path/memory.swap.max"
   else
     echo "$limit" >"$path/memory.limit_in_bytes"
-    [[ ! -f $path/memory.memsw.limit_in_bytes ]] || echo "$limit" >"$path/memory.memsw.limit_in_bytes"
+    # A `memsw` limit would be reached first, and Linux 6.18 does not count that in any `failcnt`.
+    echo 0 >"$path/memory.swappiness"
   fi
 }
 
@@ -92,7 +93,7 @@ cgroup_limit_hits() {
   if [[ -f ${CGROUP[$1]}/memory.events ]]; then
     sed -n 's/^max //p' "${CGROUP[$1]}/memory.events"
   else
-    cat "${CGROUP[$1]}"/memory.{,mem*.}failcnt 2>/dev/null | awk '{sum += $1} END {print sum}' || true
+    cat "${CGROUP[$1]}/memory.failcnt"
   fi
 }
 
