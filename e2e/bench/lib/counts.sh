@@ -5,6 +5,19 @@
 
 COUNT_SECONDS=2
 
+# The number of splices in a MiB depends on how far the buffers have grown, and on which process waits for which. So
+# the downloads use fixed buffers and one CPU, on which the sidecar has idle priority: it runs only when the server has
+# filled its source and the client has emptied its sink. Call this only in the benchmark's own network namespace.
+fix_splice_sizes() {
+  local pid=$BASHPID first_cpu
+  DEFAULT_BUFFERS=$(sysctl net.ipv4.tcp_{r,w}mem)
+  sysctl -qw net.ipv4.tcp_rmem="4096 262144 262144" net.ipv4.tcp_wmem="4096 4194304 4194304"
+  first_cpu=$(awk '$1 == "Cpus_allowed_list:" {print $2 + 0}' /proc/self/status)
+  taskset --cpu-list --pid "$first_cpu" "$pid" >/dev/null
+}
+
+restore_buffers() { [[ -z ${DEFAULT_BUFFERS:-} ]] || sysctl -q --load=- <<<"$DEFAULT_BUFFERS"; }
+
 # measure_counts GROUP: callgrind cannot count the system calls too, because it turns each clock read into one.
 measure_counts() {
   rm -rf "$WORK/counts"
@@ -25,6 +38,11 @@ count_under() {
 count_http() {
   start_cache_proxies ours
   count_work "http small" load_small_gets ours
+}
+
+count_download() {
+  SIDECAR_WRAPPER=(chrt --idle 0 "${SIDECAR_WRAPPER[@]}")
+  start_cache_proxies ours
   count_work "http get" load_downloads ours
 }
 
@@ -36,6 +54,11 @@ count_health() {
 count_l4() {
   start_l4 ours-tcp
   count_work "l4 connect" load_connections
+}
+
+count_bulk() {
+  SIDECAR_WRAPPER=(chrt --idle 0 "${SIDECAR_WRAPPER[@]}")
+  start_l4 ours-tcp
   count_work "l4 bulk" load_tcp_download
 }
 
