@@ -23,7 +23,7 @@ measure_counts() {
   rm -rf "$WORK/counts"
   mkdir -m 777 "$WORK/counts"
   [[ $1 != mesh ]] || create_network ours
-  count_under "$1" instructions valgrind --quiet --tool=callgrind --fair-sched=yes \
+  count_under "$1" instructions env "TMPDIR=$WORK/counts" valgrind --quiet --tool=callgrind --fair-sched=yes \
     "--vgdb-prefix=$WORK/counts/pipe" "--callgrind-out-file=$WORK/counts/dump.%p"
   count_under "$1" syscalls strace --daemonize --follow-forks --output-separately --raw=all "--output=$WORK/counts/trace"
 }
