@@ -8,7 +8,7 @@ COUNT_SECONDS=2
 # The number of splices in a MiB depends on how far the buffers have grown, and on which process waits for which. So
 # the downloads use fixed buffers and one CPU, on which the sidecar has idle priority: it runs only when the server has
 # filled its source and the client has emptied its sink. Call this only in the benchmark's own network namespace.
-fix_splice_sizes() {
+use_fixed_splice_sizes() {
   local pid=$BASHPID first_cpu
   DEFAULT_BUFFERS=$(sysctl net.ipv4.tcp_{r,w}mem)
   sysctl -qw net.ipv4.tcp_rmem="4096 262144 262144" net.ipv4.tcp_wmem="4096 4194304 4194304"
