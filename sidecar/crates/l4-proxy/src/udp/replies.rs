@@ -12,6 +12,9 @@ use tokio::time::Instant;
 const PERIOD: Duration = Duration::from_secs(3);
 /// After this many complete exchanges in a row, a session expects a reply to every datagram.
 const MIN_EXCHANGES: u8 = 3;
+/// A session that loses replies from its start completes few exchanges. It expects replies while it has had more than
+/// this many for each missing one. A protocol that acknowledges every second datagram, as QUIC does, has one.
+const REPLIES_PER_MISSING: u64 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct ReplyCounter {
@@ -21,6 +24,8 @@ pub(super) struct ReplyCounter {
     min_pending: u64,
     /// Unanswered datagrams, whose replies may still come.
     overdue: u64,
+    /// The datagrams that have had a reply in time.
+    answered: u64,
     exchanges: u8,
     has_reply: bool,
     /// Whether the server has sent more than replies, as in QUIC or a media stream.
@@ -41,6 +46,7 @@ impl ReplyCounter {
         self.is_stream |= count > self.pending + self.overdue;
         self.overdue = self.overdue.saturating_sub(count - answered);
         self.pending -= answered;
+        self.answered += answered;
         self.min_pending = self.min_pending.min(self.pending);
         self.has_reply = true;
         if self.pending == 0 {
@@ -65,10 +71,15 @@ impl ReplyCounter {
             self.exchanges = 0;
         }
         let is_due = match self.has_reply {
-            true => self.exchanges >= MIN_EXCHANGES && !self.is_stream,
+            true => self.has_one_reply_per_request(),
             false => history.is_reply_due(true),
         };
         (count > 0).then_some((if is_due { Outcome::Abandoned } else { Outcome::Success }, count))
+    }
+
+    fn has_one_reply_per_request(&self) -> bool {
+        let is_mostly_answered = self.answered > REPLIES_PER_MISSING * (self.pending + self.overdue);
+        !self.is_stream && (self.exchanges >= MIN_EXCHANGES || is_mostly_answered)
     }
 
     /// Returns `true` if the client has got nothing yet. Otherwise, its last datagram may be an acknowledgment,
@@ -88,8 +99,8 @@ impl ReplyCounter {
 mod tests {
     use super::*;
 
-    /// Sends one datagram per second, and returns the failures. Each digit is the number of replies that follow.
-    fn play(replies: &str, history: &ReplyHistory) -> u64 {
+    /// Sends `rate` datagrams per second, and returns the failures. Each digit is the number of replies that follow.
+    fn play(replies: &str, rate: u32, history: &ReplyHistory) -> u64 {
         let mut counter = ReplyCounter::default();
         let mut now = Instant::now();
         let mut failures = 0;
@@ -101,7 +112,7 @@ mod tests {
             if count > 0 {
                 counter.record_replies(count, history);
             }
-            now += Duration::from_secs(1);
+            now += Duration::from_secs(1) / rate;
         }
         failures
     }
@@ -118,8 +129,38 @@ mod tests {
             ("hung during a session", "", "1110000000000", 6),
         ] {
             let history = ReplyHistory::default();
-            play(earlier, &history);
-            assert_eq!(play(replies, &history), expected, "{name}");
+            play(earlier, 1, &history);
+            assert_eq!(play(replies, 1, &history), expected, "{name}");
+        }
+    }
+
+    /// Returns the replies to `count` datagrams. The first has none, and neither has `percent` of all.
+    fn generate_replies(count: u32, percent: u32, rng: &mut fastrand::Rng) -> String {
+        let mut digits: Vec<_> =
+            (0..count).map(|n| if n * percent % 100 < percent { '0' } else { '1' }).collect();
+        digits[1..].chunks_mut(10).for_each(|digits| rng.shuffle(digits));
+        String::from_iter(digits)
+    }
+
+    #[test]
+    fn losses_count_from_the_start_of_a_session() {
+        for seed in 0..200 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (rate, percent) = (rng.choice([1, 2, 5, 20, 200]).unwrap(), rng.u32(10..=25));
+            let replies = generate_replies(60 * rate, percent, &mut rng);
+            let losses = replies.matches('0').count() as u64;
+            let failures = play(&replies, rate, &ReplyHistory::default());
+            assert!((losses / 2..=losses).contains(&failures), "seed {seed}: {failures} of {losses} losses");
+        }
+    }
+
+    #[test]
+    fn acknowledgments_of_an_upload_are_not_replies() {
+        for seed in 0..200 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (rate, percent) = (rng.choice([20, 200]).unwrap(), rng.u32(40..=95));
+            let replies = generate_replies(60 * rate, percent, &mut rng);
+            assert_eq!(play(&replies, rate, &ReplyHistory::default()), 0, "seed {seed}");
         }
     }
 }
