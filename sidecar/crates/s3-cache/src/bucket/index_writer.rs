@@ -202,7 +202,7 @@ impl IndexWriter {
                 Err(error) => return Err(error),
             }
         }
-        object.piece_tracker.sync_with_index(&merged.extents, &update);
+        object.piece_tracker.sync_with_index(&merged.extents, &update, Instant::now().into_std());
         match self.is_invalidated_since(key, since) {
             true => self.invalidate_index(&bucket, key).await?,
             false => self.mark_outdated_copy_evicted(key, since),

@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
     },
+    time::Instant,
 };
 
 use arc_swap::ArcSwap;
@@ -57,6 +58,8 @@ pub(super) enum ReadSource {
 #[derive(Debug, Clone, Default)]
 struct PieceState {
     extents: Extents,
+    /// The index that `extents` reflects is at least as new as this.
+    index_as_of: Option<Instant>,
     /// Pieces that are stored but not yet in the index.
     unindexed_extents: Vec<Extent>,
     /// Ranges that are being uploaded.
@@ -184,16 +187,16 @@ impl CachedObject {
         !self.piece_tracker.state.load().uploading_ranges.is_empty()
     }
 
-    /// Updates the list of stored ranges from a newer lookup of the same object.
-    pub fn merge_newer_lookup(&self, latest: &Self) {
-        self.piece_tracker
-            .sync_with_index(&latest.piece_tracker.state.load().extents, &IndexUpdate::default());
+    /// Updates the list of stored ranges from a lookup of the same object that began at `started_at`.
+    pub fn merge_lookup(&self, latest: &Self, started_at: Instant) {
+        let index = &latest.piece_tracker.state.load().extents;
+        self.piece_tracker.sync_with_index(index, &IndexUpdate::default(), started_at);
         self.piece_tracker.written_at.store(latest.written_at(), Relaxed);
     }
 
-    /// Forgets all indexed pieces, because the index no longer exists.
-    pub fn clear_indexed_pieces(&self) {
-        self.piece_tracker.sync_with_index(&Extents::default(), &IndexUpdate::default());
+    /// Forgets all indexed pieces, because a lookup that began at `started_at` found no index.
+    pub fn clear_indexed_pieces(&self, started_at: Instant) {
+        self.piece_tracker.sync_with_index(&Extents::default(), &IndexUpdate::default(), started_at);
     }
 
     pub(super) fn stored_slices(&self, range: Range<u64>) -> Option<Vec<PieceSlice>> {
@@ -285,11 +288,16 @@ impl PieceTracker {
 
     /// Replaces the known stored ranges with those from `index`, then reapplies the local changes that are
     /// not in the index yet. `saved_changes` are the changes that `index` already includes.
-    pub(super) fn sync_with_index(&self, index: &Extents, saved_changes: &IndexUpdate) {
+    ///
+    /// `index` is at least as new as `as_of`. It is ignored if a later lookup or write has overtaken it.
+    pub(super) fn sync_with_index(&self, index: &Extents, saved_changes: &IndexUpdate, as_of: Instant) {
         self.update_state(|state| {
             state.unindexed_extents.retain(|extent| !saved_changes.added_extents.contains(extent));
             state.lost_pieces.retain(|piece| !saved_changes.lost_pieces.contains(piece));
-            state.extents = index.clone();
+            if state.index_as_of > Some(as_of) {
+                return;
+            }
+            (state.extents, state.index_as_of) = (index.clone(), Some(as_of));
             state.lost_pieces.iter().for_each(|piece| state.extents.remove(piece));
             for extent in &state.unindexed_extents {
                 state.extents.add(*extent);
@@ -329,6 +337,8 @@ impl Drop for UploadReservation {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::bucket::index::fuzzing::sample_index;
 
@@ -357,23 +367,39 @@ mod tests {
         let saved = object.piece_tracker.unsaved_changes();
         object.piece_tracker.record_stored_piece(extent(10, 2));
         let remote: Extents = [extent(0, 1), extent(20, 3)].into_iter().collect();
-        object.piece_tracker.sync_with_index(&remote, &saved);
+        object.piece_tracker.sync_with_index(&remote, &saved, Instant::now());
         assert!(object.is_stored(0..30));
         assert_eq!(object.piece_tracker.unsaved_changes().added_extents, [extent(10, 2)]);
-        object.clear_indexed_pieces();
+        object.clear_indexed_pieces(Instant::now());
         assert!(object.is_stored(10..20) && !object.is_stored(0..10) && !object.is_stored(20..30));
+    }
+
+    #[test]
+    fn lookup_does_not_undo_a_later_index_write() {
+        let new_object = || CachedObject::new(CacheKey([1; 32]), sample_index().version);
+        let (object, without_piece) = (new_object(), new_object());
+        let [before, written_at, after] =
+            [0, 1, 2].map(|seconds| Instant::now() + Duration::from_secs(seconds));
+        object.piece_tracker.record_stored_piece(extent(0, 1));
+        let saved = object.piece_tracker.unsaved_changes();
+        object.piece_tracker.sync_with_index(&[extent(0, 1)].into_iter().collect(), &saved, written_at);
+        object.clear_indexed_pieces(before);
+        object.merge_lookup(&without_piece, before);
+        assert!(object.is_stored(0..10));
+        object.clear_indexed_pieces(after);
+        assert!(object.is_empty());
     }
 
     #[test]
     fn stale_index_does_not_restore_lost_piece() {
         let object = CachedObject::new(CacheKey([1; 32]), sample_index().version);
         let indexed: Extents = [extent(0, 1)].into_iter().collect();
-        object.piece_tracker.sync_with_index(&indexed, &IndexUpdate::default());
+        object.piece_tracker.sync_with_index(&indexed, &IndexUpdate::default(), Instant::now());
         object.piece_tracker.record_lost_piece([1; 16]);
-        object.piece_tracker.sync_with_index(&indexed, &IndexUpdate::default());
+        object.piece_tracker.sync_with_index(&indexed, &IndexUpdate::default(), Instant::now());
         assert!(!object.is_stored(0..10));
         let saved = object.piece_tracker.unsaved_changes();
-        object.piece_tracker.sync_with_index(&Extents::default(), &saved);
+        object.piece_tracker.sync_with_index(&Extents::default(), &saved, Instant::now());
         assert!(object.piece_tracker.is_index_up_to_date());
     }
 }

@@ -524,7 +524,7 @@ impl Storage {
         drop(guard);
         store.lookup(key, move |result| {
             cache.latency.record_lookup(started_at.elapsed(), matches!(result, Ok(Some(_))));
-            cache.apply_index_lookup(key, result);
+            cache.apply_index_lookup(key, result, started_at);
             // Sending fails only if no request is waiting.
             let _ = done.send(());
         });
@@ -532,7 +532,12 @@ impl Storage {
     }
 
     /// Applies the result of a lookup. An origin response received in the meantime takes precedence.
-    fn apply_index_lookup(&self, key: CacheKey, mut stored_object: Result<Option<CachedObject>, StoreError>) {
+    fn apply_index_lookup(
+        &self,
+        key: CacheKey,
+        mut stored_object: Result<Option<CachedObject>, StoreError>,
+        started_at: Instant,
+    ) {
         if let Ok(found) = &mut stored_object
             && found.take_if(|found| !ObjectRecord::is_valid(found)).is_some()
         {
@@ -546,7 +551,7 @@ impl Storage {
             (Some(entry), Ok(Some(stored_object)))
                 if entry.object.version().id == stored_object.version().id =>
             {
-                entry.object.merge_newer_lookup(&stored_object);
+                entry.object.merge_lookup(&stored_object, started_at);
                 if stored_object.version().has_complete_headers && !entry.version.has_checksums {
                     let complete = entry.object.with_version(stored_object.version().clone());
                     ObjectRecord::from_stored(complete)
@@ -574,7 +579,7 @@ impl Storage {
             }
             // The store does not have the object. Keep the in-memory record anyway, because the object may be
             // about to be stored.
-            (Some(entry), Ok(None)) => self.forget_indexed_pieces(key, &entry),
+            (Some(entry), Ok(None)) => self.forget_indexed_pieces(key, &entry, started_at),
             (_, Ok(Some(stored_object))) => {
                 self.disk().into_iter().for_each(|disk| disk.evict(&key));
                 let state = ObjectRecord::from_stored(stored_object)
@@ -588,9 +593,9 @@ impl Storage {
 
     /// Records that the store has no index for an object. If it had one, another sidecar may have seen a write,
     /// so the copies that do not depend on that index must be revalidated. The caller holds the update lock.
-    fn forget_indexed_pieces(&self, key: CacheKey, entry: &ObjectRecord) {
+    fn forget_indexed_pieces(&self, key: CacheKey, entry: &ObjectRecord, lookup_started_at: Instant) {
         let was_stored = !entry.object.is_empty();
-        entry.object.clear_indexed_pieces();
+        entry.object.clear_indexed_pieces(lookup_started_at);
         if was_stored && entry.object.is_empty() {
             self.evict_variants_while_locked(&key);
             if let Some(object) = self.disk_object(entry) {

@@ -53,7 +53,7 @@ fn fill_keeps_result_of_concurrent_lookup() {
     let found = CachedObject::new(KEY, record(2).object.version().clone());
     thread::scope(|scope| {
         storage.start_fill(KEY, 0..10, &(0..10), true, false, |_| {
-            scope.spawn(|| storage.apply_index_lookup(KEY, Ok(Some(found))));
+            scope.spawn(|| storage.apply_index_lookup(KEY, Ok(Some(found)), Instant::now()));
             thread::sleep(Duration::from_millis(200));
             Some(record(1))
         });
