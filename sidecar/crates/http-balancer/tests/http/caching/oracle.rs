@@ -15,8 +15,10 @@ use crate::support::{HttpMessage, RawClient, TestSidecar, TestSite};
 
 const STEPS: usize = 1_500;
 const SHORT_STORE_TIMEOUT: &str = "50ms";
+/// On a slow machine, the store misses the short timeout so often that too few hits are compared.
+const STORE_TIMEOUTS: [&str; 2] = [SHORT_STORE_TIMEOUT, "2s"];
 
-/// Maximum number of runs allowed for detecting each injected origin fault.
+/// Maximum number of runs allowed for detecting each injected origin fault, with each store timeout.
 const MAX_RUNS: u64 = 8;
 const PATHS: [&str; 4] = ["/b/a", "/b/b", "/b/c", "/public/d"];
 const USERS: [&str; 3] = ["alice", "bob", ""];
@@ -205,9 +207,8 @@ pub(super) fn seed() -> u64 {
 async fn responses_always_match_origin() {
     let seed = seed();
     println!("reproduce with SEED={seed}");
-    // On a slow machine, the store misses the short timeout so often that too few hits are compared.
     let mut hits = 0;
-    for timeout in [SHORT_STORE_TIMEOUT, "2s"] {
+    for timeout in STORE_TIMEOUTS {
         hits = Scenario::with_settings(seed, None, json!({"timeout": timeout})).await.run().await.unwrap();
         if hits > STEPS / 50 {
             return;
@@ -253,8 +254,11 @@ async fn oracle_detects_unsound_caching() {
         // A single run may never exercise the injected fault.
         let mut detected = false;
         for run in 0..MAX_RUNS {
-            detected =
-                detected || Scenario::new(seed.wrapping_add(run), Some(fault)).await.run().await.is_err();
+            for timeout in STORE_TIMEOUTS {
+                let scenario =
+                    Scenario::with_settings(seed.wrapping_add(run), Some(fault), json!({"timeout": timeout}));
+                detected = detected || scenario.await.run().await.is_err();
+            }
         }
         assert!(detected, "{fault:?} was not detected");
     }
