@@ -144,6 +144,14 @@ impl CachedObject {
         true
     }
 
+    /// Returns `true` if `range` can be read without waiting for another client's response, which may stall.
+    pub fn has_arrived(&self, range: &Range<u64>) -> bool {
+        let state = self.piece_tracker.state.load();
+        let responses = || state.in_flight_responses.iter().filter(|body| body.overlaps(range));
+        let is_buffered = responses().any(|body| body.readable_end_offset(range.start, 0) >= Some(range.end));
+        responses().all(|body| body.is_finished()) && (is_buffered || self.is_stored(range.clone()))
+    }
+
     /// Returns where the first byte of `range` can be read from, or `None` if it is not available.
     pub(super) fn read_source(&self, range: Range<u64>) -> Option<ReadSource> {
         let state = self.piece_tracker.state.load();

@@ -190,10 +190,13 @@ impl InFlightResponse {
         other.start < self.range.end && self.range.start < other.end
     }
 
+    pub(super) fn is_finished(&self) -> bool {
+        self.buffer.borrow().state == InFlightResponseState::Finished
+    }
+
     /// Returns `true` if the response has ended and none of its bytes are still being uploaded to the store.
     pub(super) fn is_finished_and_uploaded(&self, uploading_ranges: &[Range<u64>]) -> bool {
-        self.buffer.borrow().state == InFlightResponseState::Finished
-            && !uploading_ranges.iter().any(|uploading_ranges| self.overlaps(uploading_ranges))
+        self.is_finished() && !uploading_ranges.iter().any(|uploading_ranges| self.overlaps(uploading_ranges))
     }
 
     /// Frees the oldest block of buffered response data. Returns `false` if nothing is buffered.

@@ -207,7 +207,12 @@ impl Storage {
             None if record.version.size > 0 => None,
             _ => Some(Source::Empty),
         });
-        let source = on_disk.or_else(|| self.start_bucket_read(record, &range, mode))?;
+        let source = on_disk.or_else(|| {
+            // In an outage, a download that may stall is still better than no response.
+            let may_follow_download = can_resume || mode == ReadMode::Outage;
+            (may_follow_download || record.object.has_arrived(&range))
+                .then(|| self.start_bucket_read(record, &range, mode))?
+        })?;
         Some(BodyRead { range, mode, source })
     }
 

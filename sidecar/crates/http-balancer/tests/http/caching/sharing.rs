@@ -131,3 +131,23 @@ async fn resumes_from_origin_when_first_client_disconnects() {
         "only the missing remainder may be fetched"
     );
 }
+
+#[tokio::test]
+async fn read_that_cannot_resume_does_not_follow_download() {
+    let signed =
+        "Authorization: AWS4-HMAC-SHA256 Credential=bob/x, SignedHeaders=host;if-match, Signature=y\r\n";
+    for has_if_range in [true, false] {
+        let (cached, mut first, gate, content) = start_paused_download().await;
+        let etag = first.receive_head().await.header("etag").unwrap().to_owned();
+        let mut other = match has_if_range {
+            true => send_get(&cached, "bob", &format!("Range: bytes=0-\r\nIf-Range: {etag}\r\n")).await,
+            false => send_get(&cached, "", signed).await,
+        };
+        let head = other.receive_head().await;
+        assert_eq!(cached.origin.take_statuses().last(), Some(&head.status()), "If-Range: {has_if_range}");
+        first.reset();
+        // The abandoned body of the first client may consume one of the permits.
+        gate.add_permits(2);
+        assert!(other.receive_body(head).await.unwrap() == content, "If-Range: {has_if_range}");
+    }
+}
