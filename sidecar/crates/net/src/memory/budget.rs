@@ -172,7 +172,7 @@ impl Budget {
     }
 
     /// Returns `true` if so little is reserved that a transfer may get a window before it has shown a need for it.
-    pub(super) fn is_lightly_used(&self) -> bool {
+    pub(crate) fn is_lightly_used(&self) -> bool {
         self.reserved() < self.capacity() / 4
     }
 

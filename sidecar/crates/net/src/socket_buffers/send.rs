@@ -2,6 +2,10 @@
 //!
 //! A slow reader leaves unsent bytes, which `TCP_NOTSENT_LOWAT` limits. Bytes in flight follow the congestion
 //! window, and are limited with `SO_SNDBUF` only while the budget cannot cover them.
+//!
+//! A peer in the same pod or host has next to nothing in flight while it reads. When it pauses, its kernel delays the
+//! acknowledgement by 40 ms, in which a fast sender fills the whole buffer. That buffer is therefore limited to its
+//! reservation while the budget is in demand.
 
 use std::{
     io,
@@ -12,7 +16,8 @@ use std::{
 use socket2::SockRef;
 
 use crate::{
-    memory::{Budget, Demand, DemandMeter, MAX_INITIAL_SIZE, Reservation},
+    local_address::is_remote_client,
+    memory::{Budget, Demand, DemandMeter, MAX_INITIAL_SIZE, Reservation, is_nearby},
     options::{self, SocketBuffer},
 };
 
@@ -22,18 +27,22 @@ pub(super) struct SendBuffer {
     /// The value of `SO_SNDBUF`, unless the kernel tunes it.
     locked_size: Option<usize>,
     round_trip: Duration,
+    is_peer_local: bool,
     meter: DemandMeter,
     reservation: Reservation,
 }
 
 impl SendBuffer {
     pub(super) fn new(socket: &TcpStream, budget: &'static Budget, now: Instant) -> io::Result<Self> {
+        let round_trip = options::tcp_times(socket)?.min_round_trip;
         Ok(Self {
             // The kernel also fills its last segment, which takes up to 64 KiB more.
             initial_unsent_limit: budget.initial_size() / 4,
             unsent_limit: 0,
             locked_size: None,
-            round_trip: options::tcp_times(socket)?.min_round_trip,
+            round_trip,
+            is_peer_local: is_nearby(round_trip)
+                && !is_remote_client(socket.peer_addr()?.ip(), socket.local_addr()?.ip()),
             meter: DemandMeter::new(now, 0),
             reservation: budget.reservation(),
         })
@@ -58,7 +67,9 @@ impl SendBuffer {
         let unsent_limit = size.min(preferred).max(self.initial_unsent_limit).min(max_unsent);
         self.set_unsent_limit(socket, round_down(unsent_limit))?;
         let max_size = size.max(MAX_INITIAL_SIZE);
-        self.set_locked_size(socket, demand.is_starved_by(max_size).then(|| round_down(max_size)))?;
+        let should_lock = demand.is_starved_by(max_size)
+            || self.is_peer_local && !self.reservation.budget().is_lightly_used();
+        self.set_locked_size(socket, should_lock.then(|| round_down(max_size)))?;
         self.reservation.set(size - self.initial_unsent_limit);
         Ok(max_size / 2)
     }

@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use rustix::{io::ioctl_fionread, net::sockopt::socket_recv_buffer_size};
+use rustix::{
+    io::ioctl_fionread,
+    net::sockopt::{socket_recv_buffer_size, socket_send_buffer_size},
+};
 
 use super::*;
 use crate::{
@@ -47,6 +50,35 @@ impl Pair {
         self.peer.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
         while (&self.peer).write(&vec![0; MIB]).is_ok() {}
         ioctl_fionread(&self.socket).unwrap() as usize
+    }
+
+    /// Sends at least `count` bytes, and lets the peer read everything that was sent so far.
+    fn send_quickly(&self, count: usize) {
+        const END: u8 = 1;
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut bytes = vec![0; MIB];
+                while (&self.peer).read(&mut bytes).map(|count| bytes[count - 1]).unwrap() != END {}
+            });
+            let mut sent = 0;
+            while sent < count {
+                sent += self.send_chunk().unwrap();
+            }
+            (&*self.socket).write_all(&[END]).unwrap();
+        });
+    }
+
+    /// Sends while the peer is not reading, and returns how much the socket then holds.
+    fn send_until_full(&self) -> usize {
+        self.socket.set_nonblocking(true).unwrap();
+        while self.send_chunk().is_ok() {}
+        self.socket.set_nonblocking(false).unwrap();
+        options::unacked_bytes(&self.socket).unwrap()
+    }
+
+    fn send_chunk(&self) -> io::Result<usize> {
+        static CHUNK: [u8; MAX_INITIAL_SIZE] = [0; _];
+        self.buffers.write(&self.socket, CHUNK.len(), || (&*self.socket).write(&CHUNK))
     }
 
     fn size(&self) -> usize {
@@ -171,4 +203,40 @@ fn paused_peer_leaves_little_unsent() {
     while buffers.write(&socket, MIB, || (&*socket).write(&vec![0; MIB])).is_ok() {}
     let unsent = options::unacked_bytes(&socket).unwrap();
     assert!(unsent <= BUDGET.reserved() + MAX_INITIAL_SIZE, "{unsent} {BUDGET:?}");
+}
+
+#[test]
+fn local_peer_that_pauses_leaves_only_the_reservation_unacknowledged() {
+    static BUDGET: Budget = Budget::new(128 * MIB);
+    static GROWN: GrownSockets = GrownSockets::new(&BUDGET);
+    /// The kernel fills its last segment, and the limit may just have been halved.
+    const MAX_EXCESS: usize = 4 * MAX_INITIAL_SIZE;
+    for seed in 0..8 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut others = BUDGET.reservation();
+        others.set(BUDGET.capacity() / 100 * random.usize(40..=100));
+        let pair = Pair::new(&GROWN, MAX_INITIAL_SIZE);
+        for _ in 0..4 {
+            pair.send_quickly(random.usize(4 * MIB..32 * MIB));
+            let unacked = pair.send_until_full();
+            let reserved = BUDGET.reserved() - others.bytes();
+            assert!(unacked <= reserved + MAX_EXCESS, "seed {seed}: {unacked} bytes, {reserved} reserved");
+        }
+    }
+}
+
+#[test]
+fn local_send_buffer_grows_again_once_the_budget_is_free() {
+    static BUDGET: Budget = Budget::new(128 * MIB);
+    static GROWN: GrownSockets = GrownSockets::new(&BUDGET);
+    let pair = Pair::new(&GROWN, MAX_INITIAL_SIZE);
+    let mut others = BUDGET.reservation();
+    others.set(BUDGET.capacity());
+    pair.send_quickly(8 * MIB);
+    assert_eq!(socket_send_buffer_size(&pair.socket).unwrap(), MAX_INITIAL_SIZE);
+    drop(others);
+    pair.send_quickly(MIB);
+    pair.send_until_full();
+    pair.send_quickly(8 * MIB);
+    assert!(socket_send_buffer_size(&pair.socket).unwrap() > MAX_INITIAL_SIZE);
 }
