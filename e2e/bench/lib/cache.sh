@@ -135,7 +135,7 @@ measure_cache_small() {
 # Measures memory while many large responses are being written to the store. The clients must be the bottleneck on any
 # machine, or else the sockets' buffers stay empty.
 measure_cache_memory() {
-  local round idle charges
+  local round idle
   for ((round = 1; round <= ROUNDS; round++)); do
     say "$CACHE_CONCURRENCY concurrent downloads of 1 GiB, round $round of $ROUNDS"
     stop ours-near
@@ -146,8 +146,6 @@ measure_cache_memory() {
     download_concurrently "$CACHE_CONCURRENCY" 2M "/huge/$round-[1-$CACHE_CONCURRENCY]"
     peak_end ours-near
     sample "cache memory" ours "$round" "$(awk -v now="$PEAK_MIB" -v idle="$idle" 'BEGIN {print now - idle}')"
-    mapfile -t charges <"$WORK/charges"
-    sample "cache memory sustained" ours "$round" "$(awk -v now="$(median "${charges[@]}")" -v idle="$idle" 'BEGIN {print now - idle}')"
   done
 }
 
