@@ -123,8 +123,8 @@ fn port_change_keeps_old_listener_on_conflict() {
     )]));
     sidecar.wait_ready();
 
-    let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
-    let occupied_port = occupied.local_addr().unwrap().port();
+    let occupied_port = free_port();
+    let occupied = TcpListener::bind(localhost(occupied_port)).unwrap();
     sidecar.write_config(&config_with_http_listeners(&[http_listener_yaml(
         "web",
         occupied_port,

@@ -15,9 +15,8 @@ fn localhost(port: u16) -> SocketAddr {
 
 /// Binds a free port, to simulate another program using it.
 fn occupy_port() -> (TcpListener, u16) {
-    let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = socket.local_addr().unwrap().port();
-    (socket, port)
+    let port = free_port();
+    (TcpListener::bind(localhost(port)).unwrap(), port)
 }
 
 fn wait_for_metric_line(sidecar: &Sidecar, line: &str) {

@@ -261,28 +261,33 @@ fn connect_unix_with_hops(address: &Address, path: &Path, hops: &Arc<HopChain>) 
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::TcpSocket;
+
     use super::*;
     use crate::{BoundSocket, Keepalive, bind};
 
+    /// Returns an address that refuses connections, and the socket that keeps other tests from taking it.
+    fn closed_address() -> (Address, TcpSocket) {
+        let reservation = TcpSocket::new_v4().unwrap();
+        reservation.set_reuseaddr(true).unwrap();
+        reservation.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        (reservation.local_addr().unwrap().into(), reservation)
+    }
+
     #[tokio::test]
     async fn closed_port_refuses_connection() {
-        let address = bind(&([127, 0, 0, 1], 0).into()).unwrap().address().unwrap();
+        let (address, _reservation) = closed_address();
         let error =
             connect(ConnectTarget::new(&address, None), &[], &[], Duration::from_secs(5)).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 
-    /// Returns a closed address, a listening address and the socket that listens on it.
-    fn closed_and_open_addresses() -> (Address, Address, BoundSocket) {
-        let address = || bind(&([127, 0, 0, 1], 0).into()).unwrap();
-        let open = address();
-        (address().address().unwrap(), open.address().unwrap(), open)
-    }
-
     #[tokio::test]
     async fn falls_back_to_alternate_addresses() {
-        let (closed, open, _listening) = closed_and_open_addresses();
-        let also_closed = closed_and_open_addresses().0;
+        let listening = bind(&([127, 0, 0, 1], 0).into()).unwrap();
+        let open = listening.address().unwrap();
+        let (closed, _reservation) = closed_address();
+        let (also_closed, _other_reservation) = closed_address();
         for (address, alternate_addresses) in [
             (&open, vec![closed.clone()]),
             (&closed, vec![open.clone()]),
@@ -303,10 +308,9 @@ mod tests {
 
     #[tokio::test]
     async fn half_open_probe_is_never_accepted() {
-        let listening = bind(&([127, 0, 0, 1], 0).into()).unwrap();
-        let address = listening.address().unwrap();
+        let (address, _reservation) = closed_address();
         let limit = Duration::from_secs(5);
-        let BoundSocket::Tcp(listener) = listening else { panic!("not TCP") };
+        let BoundSocket::Tcp(listener) = bind(&address).unwrap() else { panic!("not TCP") };
         for _ in 0..50 {
             probe_half_open(ConnectTarget::new(&address, None), limit).await.unwrap();
         }
@@ -318,7 +322,8 @@ mod tests {
 
     #[tokio::test]
     async fn keepalive_is_off_until_enabled() {
-        let (_, address, _listening) = closed_and_open_addresses();
+        let listening = bind(&([127, 0, 0, 1], 0).into()).unwrap();
+        let address = listening.address().unwrap();
         let stream =
             connect(ConnectTarget::new(&address, None), &[], &[], Duration::from_secs(5)).await.unwrap();
         let Connected::Tcp(socket) = stream.socket() else { panic!("not TCP") };

@@ -34,7 +34,7 @@ pub(crate) struct EchoBackend {
 
 impl EchoBackend {
     pub(crate) async fn start() -> Self {
-        Self::start_on("127.0.0.1:0".parse().unwrap()).await
+        Self::start_on(([127, 0, 0, 1], testkit::free_port()).into()).await
     }
 
     pub(crate) async fn start_on(address: SocketAddr) -> Self {

@@ -173,7 +173,10 @@ mod tests {
 
     #[tokio::test]
     async fn distinguishes_refusal_from_timeout() {
-        let closed = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().into();
+        // A socket that is connected to itself keeps its port, and refuses all other senders.
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        socket.connect(socket.local_addr().unwrap()).await.unwrap();
+        let closed = socket.local_addr().unwrap().into();
         assert!(matches!(run(&closed, b"").await, Err(ProbeError::Refused)));
         let silent = start_server(usize::MAX, b"").await;
         assert!(matches!(run(&silent, b"").await, Err(ProbeError::TimedOut(CHECK_TIMEOUT))));

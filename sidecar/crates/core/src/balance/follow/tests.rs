@@ -372,8 +372,12 @@ async fn initially_down_backend_waits_for_health_check() {
 
 #[tokio::test]
 async fn counts_failover_and_failback() {
-    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let first = server.local_addr().unwrap();
+    // Keeps other tests from binding the port while the server is down.
+    let reservation = TcpSocket::new_v4().unwrap();
+    reservation.set_reuseaddr(true).unwrap();
+    reservation.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let first = reservation.local_addr().unwrap();
+    let server = TcpListener::bind(first).await.unwrap();
     let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let site = |name: &str, address: std::net::SocketAddr| SiteInput {
         name: name.into(),

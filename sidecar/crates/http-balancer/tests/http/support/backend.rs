@@ -11,6 +11,7 @@ use std::{
 };
 
 use socket2::SockRef;
+use testkit::free_port;
 use tokio::{
     io::{AsyncWriteExt, BufReader},
     net::{
@@ -50,7 +51,8 @@ impl MockBackend {
     pub(crate) async fn start<V: Future<Output = ()> + Send + 'static>(
         handler: impl Fn(BackendConnection) -> V + Send + 'static,
     ) -> Self {
-        Self::from_listener(TcpListener::bind("127.0.0.1:0").await.unwrap(), handler)
+        // The kernel would give an ephemeral port to another test's server once this one has stopped.
+        Self::from_listener(TcpListener::bind(("127.0.0.1", free_port())).await.unwrap(), handler)
     }
 
     pub(crate) fn from_listener<V: Future<Output = ()> + Send + 'static>(

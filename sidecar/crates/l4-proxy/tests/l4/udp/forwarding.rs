@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, io::IoSlice, net::SocketAddr};
 
 use serde_json::json;
 use sidecar_net::datagrams::{self, SendTarget};
+use testkit::free_port;
 use tokio::net::UdpSocket;
 
 use super::support::{UdpBackend, UdpClient, UdpSidecar};
@@ -192,7 +193,7 @@ async fn unanswered_client_does_not_block_others() {
 #[tokio::test]
 async fn default_health_check_sends_no_datagrams() {
     let backend = UdpBackend::named("a").await;
-    let health_listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let health_listener = tokio::net::TcpListener::bind(("127.0.0.1", free_port())).await.unwrap();
     let health = json!({"port": health_listener.local_addr().unwrap().port(), "interval": "50ms"});
     let sidecar = UdpSidecar::with_config(json!({"health": health}), &[backend.address]);
     assert_eq!(sidecar.new_client().await.exchange("1").await, "a 1");

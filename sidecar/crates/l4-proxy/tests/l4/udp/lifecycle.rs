@@ -358,17 +358,10 @@ async fn address_in_use_error_suggests_fix() {
 
 #[tokio::test]
 async fn failed_health_check_moves_sessions() {
-    // The health checks are TCP connects, which only one backend accepts at a time. Each backend's port must
-    // therefore be free for TCP too.
-    let start_with_tcp_port = async |name| loop {
-        let backend = UdpBackend::named(name).await;
-        if let Ok(check) = tokio::net::TcpListener::bind(backend.address).await {
-            return (backend, check);
-        }
-    };
-    let (one, check) = start_with_tcp_port("one").await;
-    let (two, second_check) = start_with_tcp_port("two").await;
-    drop(second_check);
+    // The health checks are TCP connects, which only one backend accepts at a time.
+    let one = UdpBackend::named("one").await;
+    let two = UdpBackend::named("two").await;
+    let check = tokio::net::TcpListener::bind(one.address).await.unwrap();
     let sidecar =
         UdpSidecar::with_config(json!({"health": {"interval": "100ms"}}), &[one.address, two.address]);
     let up = |address: SocketAddr| {

@@ -15,6 +15,7 @@ use sidecar_core::{
 };
 use sidecar_l4_proxy::{ConnectionLogger, UdpListener, UdpListenerParts, UdpMetrics};
 use sidecar_net::{BindError, Workers};
+use testkit::free_port;
 use tokio::{net::UdpSocket, sync::watch, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -144,7 +145,7 @@ impl UdpBackend {
         ip: &str,
         handler: impl Fn(&[u8]) -> Vec<Vec<u8>> + Send + 'static,
     ) -> Self {
-        let socket = UdpSocket::bind((ip.parse::<IpAddr>().unwrap(), 0)).await.unwrap();
+        let socket = UdpSocket::bind((ip.parse::<IpAddr>().unwrap(), free_port())).await.unwrap();
         socket2::SockRef::from(&socket).set_recv_buffer_size(1 << 20).unwrap();
         let address = socket.local_addr().unwrap();
         let sources = Arc::new(Mutex::new(Vec::new()));
