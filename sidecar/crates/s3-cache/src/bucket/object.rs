@@ -135,9 +135,15 @@ impl CachedObject {
                 .iter()
                 .filter_map(|body| body.readable_end_offset(offset, lookahead))
                 .max();
-            let pending =
-                state.uploading_ranges.iter().filter(|pending| lookahead > 0 && pending.contains(&offset));
-            let pending = pending.map(|pending| pending.end).max();
+            let pending = state
+                .uploading_ranges
+                .iter()
+                .filter(|upload| lookahead > 0 && upload.contains(&offset))
+                .filter(|upload| {
+                    !state.in_flight_responses.iter().any(|body| body.holds_up(upload, range.end))
+                })
+                .map(|upload| upload.end)
+                .max();
             let Some(end) = stored.max(shared).max(pending) else { return false };
             offset = end;
         }
@@ -366,6 +372,33 @@ mod tests {
         drop(claim);
         assert!(object.is_stored(0..10) && !object.piece_tracker.is_index_up_to_date());
         assert_eq!(object.piece_tracker.missing_range(0..10), None);
+    }
+
+    #[test]
+    fn incomplete_upload_counts_only_for_reads_that_follow_its_download() {
+        for (received, is_finished, read_end, expected) in [
+            (15, false, 12, false),
+            (15, false, 15, false),
+            (15, false, 16, true),
+            (15, true, 16, false),
+            (20, false, 12, true),
+            (20, true, 20, true),
+        ] {
+            let object = CachedObject::new(CacheKey([1; 32]), sample_index().version);
+            object.piece_tracker.record_stored_piece(extent(0, 1));
+            let _claim = object.piece_tracker.reserve_range_for_upload(10..20);
+            let download = Arc::new(InFlightResponse::new(0..30));
+            object.piece_tracker.add_in_flight_response(&download);
+            download.skip_unbuffered_bytes(received);
+            if is_finished {
+                download.finish();
+            }
+            let actual = object.can_serve_without_origin(0..read_end);
+            assert_eq!(
+                actual, expected,
+                "received {received}, finished: {is_finished}, read up to {read_end}"
+            );
+        }
     }
 
     #[test]

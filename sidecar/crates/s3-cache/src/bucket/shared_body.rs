@@ -186,6 +186,15 @@ impl InFlightResponse {
             .then_some(end)
     }
 
+    /// Returns `true` if `upload` still lacks bytes of this response that a read up to `read_end` should not wait
+    /// for, because it does not need them or because they may never arrive.
+    pub(super) fn holds_up(&self, upload: &Range<u64>, read_end: u64) -> bool {
+        let window = self.buffer.borrow();
+        let covers_upload = self.range.start <= upload.start && upload.end <= self.range.end;
+        let is_followed = window.state == InFlightResponseState::Streaming && window.next_offset < read_end;
+        covers_upload && upload.contains(&window.next_offset) && !is_followed
+    }
+
     pub(super) fn overlaps(&self, other: &Range<u64>) -> bool {
         other.start < self.range.end && self.range.start < other.end
     }

@@ -151,3 +151,29 @@ async fn read_that_cannot_resume_does_not_follow_download() {
         assert!(other.receive_body(head).await.unwrap() == content, "If-Range: {has_if_range}");
     }
 }
+
+#[tokio::test]
+async fn read_does_not_depend_on_download_that_has_passed_it() {
+    let cached = CacheFixture::new(json!({"timeout": "10s"})).await;
+    let gate = Arc::new(Semaphore::new(0));
+    let content = pattern(12_000_000);
+    cached.put("/b/k", content.clone());
+    // With the first piece stored, the download below has no backlog that would make it skip the second.
+    cached.request("alice", "/b/k", "Range: bytes=0-4194303\r\n").await;
+    wait_until("the first piece is stored", || !cached.store.state().cache_index_keys().is_empty()).await;
+    // The origin pauses in the second piece, whose start is by then neither in memory nor in the bucket.
+    cached.origin.state().body_gate = Some(Arc::clone(&gate));
+    let signed = "Authorization: AWS4-HMAC-SHA256 Credential=alice/x, SignedHeaders=host;range, Signature=y\r\n\
+                  Range: bytes=0-11999999\r\n";
+    let mut first = send_get(&cached, "", signed).await;
+    first.receive_head().await;
+    with_step_timeout("half of the body", first.reader.read_exact(&mut vec![0; 5_900_000])).await.unwrap();
+
+    let mut other = send_get(&cached, "alice", "Range: bytes=0-4999999\r\n").await;
+    let head = other.receive_head().await;
+    cached.put("/b/k", "overwritten");
+    first.reset();
+    // The abandoned body of the first client may consume one of the permits.
+    gate.add_permits(2);
+    assert!(other.receive_body(head).await.unwrap() == content[..5_000_000]);
+}
