@@ -94,12 +94,12 @@ spec:
                         default: ca.crt
                         description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
-                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        pattern: ^[-\w][-.\w]*$
                         type: string
                       name:
                         description: Name of the Secret.
                         maxLength: 253
-                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                     required:
                     - name
@@ -108,7 +108,7 @@ spec:
                     anyOf:
                     - enum:
                       - 1500ms, 5s, 1h30m...
-                    - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                     default: 1h
                     description: Lifetime of the credentials, from 15m to 12h.
                     maxLength: 32
@@ -117,14 +117,14 @@ spec:
                     description: Region of the application, such as `eu-central-1`, which selects the STS endpoint.
                     maxLength: 64
                     nullable: true
-                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                     type: string
                   roleArn:
                     description: Role to assume, such as `arn:aws:iam::123456789012:role/orders`.
                     maxLength: 2048
                     minLength: 20
                     nullable: true
-                    pattern: ^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:[0-9]*:role/[-A-Za-z0-9+=,.@_/]+$
+                    pattern: ^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:\d*:role/[-A-Za-z0-9+=,.@_/]+$
                     type: string
                   sessionPolicy:
                     description: JSON session policy that further restricts the role.
@@ -136,7 +136,7 @@ spec:
                     anyOf:
                     - enum:
                       - http(s)://HOST[:PORT][/PATH]
-                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                     description: URL of the STS that exchanges the pod's token for credentials, such as a VPC endpoint or MinIO. Defaults to the endpoint for `region` in the role's partition.
                     maxLength: 2048
                     nullable: true
@@ -144,7 +144,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: duration must be from 15m to 12h
-                  rule: duration(self.duration) >= duration('15m') && duration(self.duration) <= duration('12h')
+                  rule: duration(self.duration)>=duration('15m')&&duration(self.duration)<=duration('12h')
               capture:
                 description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses the node agent if that is installed, and otherwise an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
                 enum:
@@ -178,30 +178,25 @@ spec:
                           properties:
                             rateLimits:
                               not: {}
-                    description: Defaults for unset fields of HTTP listeners.
+                    description: Defaults for unset fields of HTTP listeners. See the policy reference.
                     properties:
                       accessLog:
-                        description: Logs one line per request to standard output.
                         nullable: true
                         properties:
                           errorsOnly:
-                            description: 'Logs only failures: a status of 400 or above, a missing or truncated response, or a failed check.'
                             type: boolean
                           format:
-                            description: 'Log format. Default: Json.'
                             enum:
                             - Json
                             - Text
                             type: string
                           of:
-                            description: 'Events to log: requests, health checks or both. Defaults to `Requests`.'
                             enum:
                             - Requests
                             - Checks
                             - All
                             type: string
                           redact:
-                            description: Additional query parameters to redact, matched case-insensitively.
                             items:
                               maxLength: 64
                               minLength: 1
@@ -209,47 +204,41 @@ spec:
                             maxItems: 16
                             type: array
                           sampleOneIn:
-                            description: 'Logs one in this many requests, chosen at random. Default: 1.'
-                            maximum: 1000000.0
-                            minimum: 1.0
+                            maximum: 1000000
+                            minimum: 1
                             type: integer
                           statuses:
-                            description: Logs only requests whose status matches one of these codes or ranges, such as `500-599`. Defaults to all requests.
                             items:
                               anyOf:
                               - enum:
                                 - 404, 200-299...
                               - multipleOf: 1
-                                pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                               maxLength: 7
-                              maximum: 599.0
-                              minimum: 100.0
+                              maximum: 599
+                              minimum: 100
                               x-kubernetes-int-or-string: true
                             maxItems: 16
                             type: array
                             x-kubernetes-validations:
                             - message: a range must be ascending, with the smaller code first, as in 200-299
-                              rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                              rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                         type: object
                       backendLimits:
-                        description: Concurrency limits per backend, for this sidecar.
                         properties:
                           maxConnections:
-                            description: Maximum open connections per backend, including idle ones. Defaults to unlimited.
-                            maximum: 1000000.0
-                            minimum: 1.0
+                            maximum: 1000000
+                            minimum: 1
                             nullable: true
                             type: integer
                           maxPending:
-                            description: Per-backend limit on connections being established, and on requests waiting for those connections. Defaults to unlimited.
-                            maximum: 1000000.0
-                            minimum: 1.0
+                            maximum: 1000000
+                            minimum: 1
                             nullable: true
                             type: integer
                           maxRequests:
-                            description: Maximum in-flight requests per backend. Defaults to unlimited.
-                            maximum: 1000000.0
-                            minimum: 1.0
+                            maximum: 1000000
+                            minimum: 1
                             nullable: true
                             type: integer
                         type: object
@@ -258,31 +247,26 @@ spec:
                         - enum:
                           - 512Ki, 10Mi, 1.5Gi...
                         - multipleOf: 1
-                          pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
-                        description: Maximum request body size, such as `10Mi`; 0 allows no body. Defaults to unlimited.
+                          pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                         maxLength: 24
-                        maximum: 999999999.0
-                        minimum: 0.0
+                        maximum: 999999999
+                        minimum: 0
                         nullable: true
                         x-kubernetes-int-or-string: true
                       rateLimits:
-                        description: Request rate limits.
                         items:
                           properties:
                             burst:
-                              description: Maximum burst of requests after an idle period. Defaults to the value of `requests`.
-                              maximum: 100000.0
-                              minimum: 1.0
+                              maximum: 100000
+                              minimum: 1
                               nullable: true
                               type: integer
                             header:
-                              description: Header that groups requests when `scope` is `Header`, such as `X-Tenant`.
                               maxLength: 128
                               nullable: true
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             name:
-                              description: Name of the limit in responses, metrics and errors.
                               maxLength: 63
                               minLength: 1
                               type: string
@@ -290,17 +274,14 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                              description: 'Period that `requests` applies to. Default: 1s.'
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               maxLength: 32
                               type: string
                             requests:
-                              description: Number of requests allowed per period (see `per`).
-                              maximum: 1000000.0
-                              minimum: 1.0
+                              maximum: 1000000
+                              minimum: 1
                               type: integer
                             scope:
-                              description: 'How requests are grouped. Default: Listener.'
                               enum:
                               - Listener
                               - Client
@@ -313,11 +294,11 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: name must consist of lower-case letters, digits and dashes
-                            rule: self.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                            rule: self.name.matches('^[a-z0-9]+(-+[a-z0-9]+)*$')
                           - message: 'scope: Header needs header, and header needs scope: Header'
-                            rule: '((has(self.scope) ? self.scope : ''Listener'') == ''Header'') == has(self.header)'
+                            rule: ((has(self.scope)?self.scope:'Listener')=='Header')==has(self.header)
                           - message: per must be longer than zero, and at most 24h
-                            rule: 'duration((has(self.per) ? self.per : ''1s'')) > duration(''0s'') && duration((has(self.per) ? self.per : ''1s'')) <= duration(''24h'')'
+                            rule: duration((has(self.per)?self.per:'1s'))>duration('0s')&&duration((has(self.per)?self.per:'1s'))<=duration('24h')
                         maxItems: 8
                         nullable: true
                         type: array
@@ -325,65 +306,57 @@ spec:
                         - name
                         x-kubernetes-list-type: map
                       tracing:
-                        description: Traces each request using W3C Trace Context.
                         nullable: true
                         properties:
                           export:
-                            description: Sends a span for each sampled request to an OpenTelemetry collector.
                             nullable: true
                             properties:
                               headersSecret:
-                                description: 'Secret with headers for the collector, such as an API key, one `Name: value` per line. See the policy reference.'
                                 nullable: true
                                 properties:
                                   key:
                                     maxLength: 253
-                                    pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                    pattern: ^[-\w][-.\w]*$
                                     type: string
                                   name:
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
                                 type: object
                               serviceName:
-                                description: 'Value of `service.name` in spans. Default: sidecar.'
                                 maxLength: 255
                                 minLength: 1
                                 type: string
                               tls:
-                                description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
                                 nullable: true
                                 properties:
                                   caSecret:
-                                    description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs. See the policy reference.
                                     nullable: true
                                     properties:
                                       key:
                                         maxLength: 253
-                                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                        pattern: ^[-\w][-.\w]*$
                                         type: string
                                       name:
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - name
                                     type: object
                                   clientCertificateSecret:
-                                    description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one. See the policy reference.
                                     nullable: true
                                     properties:
                                       name:
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - name
                                     type: object
                                   identity:
-                                    description: Mutual TLS with operator-issued identities. See the policy reference.
                                     nullable: true
                                     properties:
                                       accounts:
@@ -391,7 +364,7 @@ spec:
                                           anyOf:
                                           - enum:
                                             - NAMESPACE/ACCOUNT
-                                          - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                          - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                           maxLength: 317
                                           type: string
                                         maxItems: 64
@@ -400,40 +373,35 @@ spec:
                                         type: array
                                     type: object
                                   insecureSkipVerify:
-                                    description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                     type: boolean
                                   maxVersion:
-                                    description: Maximum TLS version. Defaults to `TLSv1.3`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   minVersion:
-                                    description: Minimum TLS version. Defaults to `TLSv1.2`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   serverName:
-                                    description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                     maxLength: 253
                                     nullable: true
-                                    pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                    pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                     type: string
                                 type: object
                                 x-kubernetes-validations:
                                 - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                                  rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                                  rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                                 - message: minVersion must not be newer than maxVersion
-                                  rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                                  rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                                 - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                                  rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                                  rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                               url:
                                 anyOf:
                                 - enum:
                                   - http(s)://HOST[:PORT][/PATH]
-                                - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
-                                description: URL of the collector's traces endpoint, such as `http://collector.observability:4318/v1/traces`.
+                                - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                 maxLength: 2048
                                 type: string
                             required:
@@ -441,13 +409,12 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: tls needs an https URL
-                              rule: '!has(self.tls) || self.url.startsWith(''https://'')'
+                              rule: '!has(self.tls)||self.url.startsWith(''https://'')'
                             - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
-                              rule: '!has(self.tls) || !has(self.tls.identity)'
+                              rule: '!has(self.tls)||!has(self.tls.identity)'
                           sampleOneIn:
-                            description: 'Samples one in this many new traces, chosen at random. Default: 1.'
-                            maximum: 1000000.0
-                            minimum: 1.0
+                            maximum: 1000000
+                            minimum: 1
                             type: integer
                         type: object
                     type: object
@@ -476,12 +443,12 @@ spec:
                             key:
                               description: Key that holds the content.
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the ConfigMap or Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - key
@@ -498,11 +465,11 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Maximum content size. Default: 1Mi.'
                           maxLength: 24
-                          maximum: 999999999.0
-                          minimum: 0.0
+                          maximum: 999999999
+                          minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         mode:
@@ -517,7 +484,7 @@ spec:
                         path:
                           description: Path of the file, relative to `mountPath` in a policy or `directory` in a configuration file.
                           maxLength: 200
-                          pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
+                          pattern: ^\.?\w[-\w.]*(/\.?\w[-\w.]*)*/?$
                           type: string
                         reload:
                           description: 'How to notify the application when the file changes: by HTTP request or signal.'
@@ -534,12 +501,12 @@ spec:
                               description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               nullable: true
-                              pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
+                              pattern: ^/[-\w.~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
                               description: Port on 127.0.0.1 to send the reload request to.
-                              maximum: 65535.0
-                              minimum: 1.0
+                              maximum: 65535
+                              minimum: 1
                               nullable: true
                               type: integer
                             process:
@@ -561,7 +528,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: Timeout for the request, at least 1s. Defaults to `30s`.
                               maxLength: 32
                               nullable: true
@@ -569,7 +536,7 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: either port and path, or signal and process are required
-                            rule: has(self.port) != has(self.signal) && has(self.port) == has(self.path) && has(self.signal) == has(self.process)
+                            rule: has(self.port)!=has(self.signal)&&has(self.port)==has(self.path)&&has(self.signal)==has(self.process)
                         secret:
                           description: Key of a Secret in the policy's namespace.
                           nullable: true
@@ -577,12 +544,12 @@ spec:
                             key:
                               description: Key that holds the content.
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the ConfigMap or Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - key
@@ -596,7 +563,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: Delays an update until no value has changed for this long, so that related changes take effect together.
                               maxLength: 32
                               nullable: true
@@ -617,12 +584,12 @@ spec:
                                       key:
                                         description: Key that holds the content.
                                         maxLength: 253
-                                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                        pattern: ^[-\w][-.\w]*$
                                         type: string
                                       name:
                                         description: Name of the ConfigMap or Secret.
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - key
@@ -642,7 +609,7 @@ spec:
                                   name:
                                     description: Variable name in the template.
                                     maxLength: 63
-                                    pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                                    pattern: ^[A-Za-z_]\w*$
                                     type: string
                                   prefix:
                                     description: Key prefix in the key-value store.
@@ -657,12 +624,12 @@ spec:
                                       key:
                                         description: Key that holds the content.
                                         maxLength: 253
-                                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                        pattern: ^[-\w][-.\w]*$
                                         type: string
                                       name:
                                         description: Name of the ConfigMap or Secret.
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - key
@@ -673,9 +640,9 @@ spec:
                                 type: object
                                 x-kubernetes-validations:
                                 - message: a value needs exactly one of key, prefix, configMap and secret
-                                  rule: '[has(self.key), has(self.prefix), has(self.configMap), has(self.secret)].exists_one(set, set)'
+                                  rule: '[has(self.key),has(self.prefix),has(self.configMap),has(self.secret)].exists_one(set,set)'
                                 - message: 'default cannot be used with prefix, which is an empty map if it has no keys: remove default'
-                                  rule: '!has(self.prefix) || !has(self.default)'
+                                  rule: '!has(self.prefix)||!has(self.default)'
                               maxItems: 16
                               minItems: 1
                               type: array
@@ -691,11 +658,11 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: exactly one of key, configMap, secret and template is required
-                        rule: '[has(self.key), has(self.configMap), has(self.secret), has(self.template)].exists_one(set, set)'
+                        rule: '[has(self.key),has(self.configMap),has(self.secret),has(self.template)].exists_one(set,set)'
                       - message: 'a path that ends with a slash is a directory of all keys with a prefix, so key is required: set key, or use a file name'
-                        rule: has(self.key) || !self.path.endsWith('/')
+                        rule: has(self.key)||!self.path.endsWith('/')
                       - message: maxSize must be greater than 0 and at most 1Mi, the size limit of values and ConfigMaps
-                        rule: '[(has(self.maxSize) ? self.maxSize : ''1Mi'')].all(most, quantity(string(most)).compareTo(quantity(''1Mi'')) <= 0 && string(most).matches(''[1-9]''))'
+                        rule: '[(has(self.maxSize)?self.maxSize:''1Mi'')].all(most,quantity(string(most)).compareTo(quantity(''1Mi''))<=0&&string(most).matches(''[1-9]''))'
                     maxItems: 64
                     minItems: 1
                     type: array
@@ -706,13 +673,13 @@ spec:
                     description: Directory where the files are mounted read-only in the pod's containers.
                     maxLength: 200
                     minLength: 2
-                    pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
+                    pattern: ^(/[-\w@%+=][-\w.@%+=]*)+$
                     type: string
                   startTimeout:
                     anyOf:
                     - enum:
                       - 1500ms, 5s, 1h30m...
-                    - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                     default: 30s
                     description: How long startup waits for missing files; `0s` disables waiting.
                     maxLength: 32
@@ -723,11 +690,11 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: 'mountPath must not hide a system directory: choose another one, such as /config'
-                  rule: '!(self.mountPath in [''/bin'', ''/etc'', ''/lib'', ''/lib64'', ''/run'', ''/sbin'', ''/usr'', ''/var'', ''/var/run'']) && ![''/dev'', ''/proc'', ''/sys''].exists(d, (self.mountPath + ''/'').startsWith(d + ''/''))'
+                  rule: '!(self.mountPath in[''/bin'',''/etc'',''/lib'',''/lib64'',''/run'',''/sbin'',''/usr'',''/var'',''/var/run''])&&![''/dev'',''/proc'',''/sys''].exists(d,(self.mountPath+''/'').startsWith(d+''/''))'
                 - message: startTimeout must be at most 9m
-                  rule: duration(self.startTimeout) <= duration('9m')
+                  rule: duration(self.startTimeout)<=duration('9m')
                 - message: 'a file''s path must not be a parent directory of another file: change one of the paths'
-                  rule: self.items.all(a, !self.items.exists(b, b.path.startsWith(a.path + '/')))
+                  rule: self.items.all(a,!self.items.exists(b,b.path.startsWith(a.path+'/')))
               http:
                 default: []
                 description: HTTP listeners that the sidecar opens for the application.
@@ -809,8 +776,8 @@ spec:
                           type: array
                         sampleOneIn:
                           description: 'Logs one in this many requests, chosen at random. Default: 1.'
-                          maximum: 1000000.0
-                          minimum: 1.0
+                          maximum: 1000000
+                          minimum: 1
                           type: integer
                         statuses:
                           description: Logs only requests whose status matches one of these codes or ranges, such as `500-599`. Defaults to all requests.
@@ -819,22 +786,22 @@ spec:
                             - enum:
                               - 404, 200-299...
                             - multipleOf: 1
-                              pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                              pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                             maxLength: 7
-                            maximum: 599.0
-                            minimum: 100.0
+                            maximum: 599
+                            minimum: 100
                             x-kubernetes-int-or-string: true
                           maxItems: 16
                           type: array
                           x-kubernetes-validations:
                           - message: a range must be ascending, with the smaller code first, as in 200-299
-                            rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                            rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                       type: object
                     address:
                       anyOf:
                       - enum:
                         - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
+                      - pattern: ^((22[0-3]|2[01]\d|1\d{2}|[1-9]\d?)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3}|0\.0\.0\.0|::|::1|unix:/[-\w./@%+=]*[-\w.@%+=])$
                       description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       type: string
@@ -912,7 +879,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: names or claims are required
-                              rule: (has(self.names) && size(self.names) > 0) || (has(self.claims) && size(self.claims) > 0)
+                              rule: (has(self.names)&&size(self.names)>0)||(has(self.claims)&&size(self.claims)>0)
                           maxItems: 16
                           nullable: true
                           type: array
@@ -931,12 +898,12 @@ spec:
                                 key:
                                   description: 'Key in the Secret that holds the API keys. Default: keys.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -954,12 +921,12 @@ spec:
                                 key:
                                   description: 'Key in the Secret that holds the htpasswd data. Default: auth.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -986,54 +953,47 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: 'Timeout for the service''s response, at most 1m. Default: 5s.'
                               maxLength: 32
                               type: string
                             tls:
-                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
+                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). See the policy reference.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 identity:
-                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
                                           - NAMESPACE/ACCOUNT
-                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                         maxLength: 317
                                         type: string
                                       maxItems: 64
@@ -1042,39 +1002,35 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
-                                  pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                  pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                   type: string
                               type: object
                               x-kubernetes-validations:
                               - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                                rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                                rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                               - message: minVersion must not be newer than maxVersion
-                                rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                                rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                                rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                                rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                             url:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: URL of the service.
                               maxLength: 2048
                               type: string
@@ -1083,11 +1039,11 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: tls needs an https URL
-                            rule: '!has(self.tls) || self.url.startsWith(''https://'')'
+                            rule: '!has(self.tls)||self.url.startsWith(''https://'')'
                           - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
-                            rule: '!has(self.tls) || !has(self.tls.identity)'
+                            rule: '!has(self.tls)||!has(self.tls.identity)'
                           - message: timeout must be longer than zero, and at most 1m
-                            rule: 'duration((has(self.timeout) ? self.timeout : ''5s'')) > duration(''0s'') && duration((has(self.timeout) ? self.timeout : ''5s'')) <= duration(''1m'')'
+                            rule: duration((has(self.timeout)?self.timeout:'5s'))>duration('0s')&&duration((has(self.timeout)?self.timeout:'5s'))<=duration('1m')
                         jwt:
                           description: Authenticates clients by a JSON Web Token (JWT).
                           nullable: true
@@ -1157,7 +1113,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - 1500ms, 5s, 1h30m...
-                                  - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                  - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                   description: 'Interval between fetches of `url`, from 10s to 24h. Default: 5m.'
                                   maxLength: 32
                                   type: string
@@ -1168,60 +1124,53 @@ spec:
                                     key:
                                       description: 'Key in the Secret that holds the JSON key set. Default: jwks.json.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
                                       description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 tls:
-                                  description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
+                                  description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). See the policy reference.
                                   nullable: true
                                   properties:
                                     caSecret:
-                                      description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
-                                          description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
-                                          pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                          pattern: ^[-\w][-.\w]*$
                                           type: string
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
-                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                          pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                           type: string
                                       required:
                                       - name
                                       type: object
                                     clientCertificateSecret:
-                                      description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                       nullable: true
                                       properties:
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
-                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                          pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                           type: string
                                       required:
                                       - name
                                       type: object
                                     identity:
-                                      description: Mutual TLS with operator-issued identities.
                                       nullable: true
                                       properties:
                                         accounts:
-                                          description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                           items:
                                             anyOf:
                                             - enum:
                                               - NAMESPACE/ACCOUNT
-                                            - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                            - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                             maxLength: 317
                                             type: string
                                           maxItems: 64
@@ -1230,39 +1179,35 @@ spec:
                                           type: array
                                       type: object
                                     insecureSkipVerify:
-                                      description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                       type: boolean
                                     maxVersion:
-                                      description: Maximum TLS version. Defaults to `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
-                                      description: Minimum TLS version. Defaults to `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
-                                      description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
-                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       type: string
                                   type: object
                                   x-kubernetes-validations:
                                   - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                                    rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                                    rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                                   - message: minVersion must not be newer than maxVersion
-                                    rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                                    rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                                   - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                                    rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                                    rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                                 url:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: URL of the key set.
                                   maxLength: 2048
                                   nullable: true
@@ -1270,18 +1215,18 @@ spec:
                               type: object
                               x-kubernetes-validations:
                               - message: exactly one of secret and url is required
-                                rule: has(self.secret) != has(self.url)
+                                rule: has(self.secret)!=has(self.url)
                               - message: tls needs an https URL
-                                rule: '!has(self.tls) || (has(self.url) && self.url.startsWith(''https://''))'
+                                rule: '!has(self.tls)||(has(self.url)&&self.url.startsWith(''https://''))'
                               - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
-                                rule: '!has(self.tls) || !has(self.tls.identity)'
+                                rule: '!has(self.tls)||!has(self.tls.identity)'
                               - message: refresh must be 10s to 24h
-                                rule: 'duration((has(self.refresh) ? self.refresh : ''5m'')) >= duration(''10s'') && duration((has(self.refresh) ? self.refresh : ''5m'')) <= duration(''24h'')'
+                                rule: duration((has(self.refresh)?self.refresh:'5m'))>=duration('10s')&&duration((has(self.refresh)?self.refresh:'5m'))<=duration('24h')
                             leeway:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: 'Allowed clock skew between the issuer and the sidecar. Default: 30s.'
                               maxLength: 32
                               type: string
@@ -1291,7 +1236,7 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: leeway must be at most 10m
-                            rule: 'duration((has(self.leeway) ? self.leeway : ''30s'')) <= duration(''10m'')'
+                            rule: duration((has(self.leeway)?self.leeway:'30s'))<=duration('10m')
                         oidc:
                           description: Authenticates users by OpenID Connect browser login.
                           nullable: true
@@ -1351,7 +1296,7 @@ spec:
                                         anyOf:
                                         - enum:
                                           - http(s)://HOST[:PORT][/PATH]
-                                        - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                        - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                         description: Issuer URL.
                                         maxLength: 2048
                                         type: string
@@ -1388,7 +1333,7 @@ spec:
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -1397,7 +1342,7 @@ spec:
                               description: Domain whose hosts share the session, such as example.com. Defaults to the host where the user logged in.
                               maxLength: 253
                               nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                               type: string
                             emailClaim:
                               description: Claim that holds the user's email address. Defaults to `email`.
@@ -1412,7 +1357,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Authorization endpoint, which browsers open to log in.
                                   maxLength: 2048
                                   nullable: true
@@ -1421,7 +1366,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Logout endpoint, which browsers open to sign out.
                                   maxLength: 2048
                                   nullable: true
@@ -1430,7 +1375,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Key set for verifying tokens, which the sidecar fetches.
                                   maxLength: 2048
                                   nullable: true
@@ -1439,7 +1384,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
@@ -1448,7 +1393,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: UserInfo endpoint, which the sidecar calls for claims that the ID token lacks.
                                   maxLength: 2048
                                   nullable: true
@@ -1470,7 +1415,7 @@ spec:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: Issuer URL, exactly as the issuer reports it.
                               maxLength: 2048
                               type: string
@@ -1479,13 +1424,13 @@ spec:
                               maxLength: 128
                               minLength: 2
                               nullable: true
-                              pattern: ^(/[A-Za-z0-9._~-]+)+$
+                              pattern: ^(/[\w.~-]+)+$
                               type: string
                             redirectHosts:
                               description: Additional hosts allowed as redirect targets after login or sign-out.
                               items:
                                 maxLength: 253
-                                pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
+                                pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}|\*))?$
                                 type: string
                               maxItems: 64
                               type: array
@@ -1493,7 +1438,7 @@ spec:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
                               maxLength: 2048
                               nullable: true
@@ -1502,7 +1447,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: Interval at which the session and its claims are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
                               nullable: true
@@ -1519,54 +1464,47 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: 'Time after which a user must log in again, from 1m to 8760h. Default: 168h.'
                               maxLength: 32
                               type: string
                             tls:
-                              description: TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
+                              description: TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). See the policy reference.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 identity:
-                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
                                           - NAMESPACE/ACCOUNT
-                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                         maxLength: 317
                                         type: string
                                       maxItems: 64
@@ -1575,49 +1513,45 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
-                                  pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                  pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                   type: string
                               type: object
                               x-kubernetes-validations:
                               - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                                rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                                rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                               - message: minVersion must not be newer than maxVersion
-                                rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                                rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                                rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                                rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                           required:
                           - clientSecret
                           - issuer
                           type: object
                           x-kubernetes-validations:
                           - message: tls needs an https issuer
-                            rule: '!has(self.tls) || self.issuer.startsWith(''https://'')'
+                            rule: '!has(self.tls)||self.issuer.startsWith(''https://'')'
                           - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
-                            rule: '!has(self.tls) || !has(self.tls.identity)'
+                            rule: '!has(self.tls)||!has(self.tls.identity)'
                           - message: scopes must include openid, or the issuer does not identify the user
-                            rule: '!has(self.scopes) || ''openid'' in self.scopes'
+                            rule: '!has(self.scopes)||''openid''in self.scopes'
                           - message: redirectUrl must have no query
-                            rule: '!has(self.redirectUrl) || !self.redirectUrl.contains(''?'')'
+                            rule: '!has(self.redirectUrl)||!self.redirectUrl.contains(''?'')'
                           - message: sessionLifetime and refresh must be 1m to 8760h
-                            rule: 'duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) >= duration(''1m'') && duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) <= duration(''8760h'') && (!has(self.refresh) || (duration(self.refresh) >= duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
+                            rule: duration((has(self.sessionLifetime)?self.sessionLifetime:'168h'))>=duration('1m')&&duration((has(self.sessionLifetime)?self.sessionLifetime:'168h'))<=duration('8760h')&&(!has(self.refresh)||(duration(self.refresh)>=duration('1m')&&duration(self.refresh)<=duration('8760h')))
                         public:
                           description: Requests that match any entry skip authentication.
                           items:
@@ -1686,46 +1620,46 @@ spec:
                                 type: object
                                 x-kubernetes-validations:
                                 - message: value must be a path that begins with /, without //, /../, query or fragment
-                                  rule: (has(self.type) && self.type == 'RegularExpression') || !has(self.value) || (self.value.startsWith('/') && !self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
+                                  rule: (has(self.type)&&self.type=='RegularExpression')||!has(self.value)||(self.value.startsWith('/')&&!self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
                                 - message: value must be a regular expression in RE2 syntax
-                                  rule: '!has(self.type) || self.type != ''RegularExpression'' || !has(self.value) || (''''.matches(self.value) ? true : true)'
+                                  rule: '!has(self.type)||self.type!=''RegularExpression''||!has(self.value)||(''''.matches(self.value)?true:true)'
                             type: object
                             x-kubernetes-validations:
                             - message: a method or a path other than / is required, or every request would be public
-                              rule: has(self.method) || (has(self.path) && has(self.path.value) && self.path.value != '/') || (has(self.path) && has(self.path.type) && self.path.type == 'Exact')
+                              rule: has(self.method)||(has(self.path)&&has(self.path.value)&&self.path.value!='/')||(has(self.path)&&has(self.path.type)&&self.path.type=='Exact')
                           maxItems: 32
                           type: array
                       type: object
                       x-kubernetes-validations:
                       - message: at least one of apiKeys, jwt, basic, oidc, external and clientCertificates is required
-                        rule: 'has(self.apiKeys) || has(self.jwt) || has(self.basic) || has(self.oidc) || has(self.external) || (has(self.clientCertificates) ? self.clientCertificates : false)'
+                        rule: has(self.apiKeys)||has(self.jwt)||has(self.basic)||has(self.oidc)||has(self.external)||(has(self.clientCertificates)?self.clientCertificates:false)
                       - message: apiKeys and jwt must use different headers
-                        rule: '!has(self.apiKeys) || !has(self.jwt) || (has(self.apiKeys.header) ? self.apiKeys.header : ''X-Api-Key'').lowerAscii() != (has(self.jwt.header) ? self.jwt.header : ''Authorization'').lowerAscii()'
+                        rule: '!has(self.apiKeys)||!has(self.jwt)||(has(self.apiKeys.header)?self.apiKeys.header:''X-Api-Key'').lowerAscii()!=(has(self.jwt.header)?self.jwt.header:''Authorization'').lowerAscii()'
                       - message: apiKeys must not use the Authorization header when basic is set
-                        rule: '!has(self.apiKeys) || !has(self.basic) || (has(self.apiKeys.header) ? self.apiKeys.header : ''X-Api-Key'').lowerAscii() != ''authorization'''
+                        rule: '!has(self.apiKeys)||!has(self.basic)||(has(self.apiKeys.header)?self.apiKeys.header:''X-Api-Key'').lowerAscii()!=''authorization'''
                       - message: 'oidc and external cannot be used together: both handle requests without credentials'
-                        rule: '!has(self.oidc) || !has(self.external)'
+                        rule: '!has(self.oidc)||!has(self.external)'
                       - message: claims need jwt or oidc, because only tokens have them
-                        rule: has(self.jwt) || has(self.oidc) || !has(self.allow) || self.allow.all(rule, !has(rule.claims))
+                        rule: has(self.jwt)||has(self.oidc)||!has(self.allow)||self.allow.all(rule,!has(rule.claims))
                     backendLimits:
                       description: Concurrency limits per backend, for this sidecar.
                       properties:
                         maxConnections:
                           description: Maximum open connections per backend, including idle ones. Defaults to unlimited.
-                          maximum: 1000000.0
-                          minimum: 1.0
+                          maximum: 1000000
+                          minimum: 1
                           nullable: true
                           type: integer
                         maxPending:
                           description: Per-backend limit on connections being established, and on requests waiting for those connections. Defaults to unlimited.
-                          maximum: 1000000.0
-                          minimum: 1.0
+                          maximum: 1000000
+                          minimum: 1
                           nullable: true
                           type: integer
                         maxRequests:
                           description: Maximum in-flight requests per backend. Defaults to unlimited.
-                          maximum: 1000000.0
-                          minimum: 1.0
+                          maximum: 1000000
+                          minimum: 1
                           nullable: true
                           type: integer
                       type: object
@@ -1743,7 +1677,7 @@ spec:
                               maxLength: 80
                               not:
                                 not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                  pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                               type: string
                             maxItems: 16
                             minItems: 1
@@ -1763,14 +1697,14 @@ spec:
                                 anyOf:
                                 - enum:
                                   - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
                                 description: Port to use with each address.
-                                maximum: 65535.0
-                                minimum: 1.0
+                                maximum: 65535
+                                minimum: 1
                                 type: integer
                               record:
                                 description: Record type. Defaults to `Addresses`.
@@ -1782,7 +1716,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
@@ -1792,7 +1726,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: 'port is required for address records, and must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                              rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                           service:
                             description: The endpoints of a Kubernetes Service.
                             nullable: true
@@ -1801,7 +1735,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 description: Name of the Service, such as `api`, without its namespace or domain.
                                 maxLength: 63
                                 type: string
@@ -1809,7 +1743,7 @@ spec:
                                 description: Namespace of the Service. Defaults to the policy's namespace.
                                 maxLength: 63
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               port:
                                 anyOf:
@@ -1817,10 +1751,10 @@ spec:
                                 - {}
                                 description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                 maxLength: 63
-                                maximum: 65535.0
-                                minimum: 1.0
+                                maximum: 65535
+                                minimum: 1
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 x-kubernetes-int-or-string: true
                             required:
                             - name
@@ -1828,13 +1762,13 @@ spec:
                             type: object
                           weight:
                             description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
-                            maximum: 1000.0
-                            minimum: 0.0
+                            maximum: 1000
+                            minimum: 0
                             type: integer
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                          rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                       maxItems: 4
                       minItems: 1
                       type: array
@@ -1881,12 +1815,12 @@ spec:
                             key:
                               description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -1896,11 +1830,11 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: Maximum total size of responses in the bucket; for the disk, use `local.capacity`. Defaults to `100Gi`.
                           maxLength: 24
-                          maximum: 999999999.0
-                          minimum: 0.0
+                          maximum: 999999999
+                          minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         credentialsSecret:
@@ -1910,7 +1844,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -1919,7 +1853,7 @@ spec:
                           anyOf:
                           - enum:
                             - http(s)://HOST[:PORT][/PATH]
-                          - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                          - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           description: URL of an S3-compatible store for a cache that pods share, such as `http://minio-cache.storage:9000`.
                           maxLength: 2048
                           nullable: true
@@ -1938,7 +1872,7 @@ spec:
                                     name:
                                       description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
@@ -1946,7 +1880,7 @@ spec:
                                 region:
                                   description: Signing region of the backends.
                                   maxLength: 64
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                   type: string
                               required:
                               - region
@@ -1959,11 +1893,11 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Memory for responses being written to the disk, and again for those being written to the bucket. Default: 32Mi.'
                           maxLength: 24
-                          maximum: 999999999.0
-                          minimum: 0.0
+                          maximum: 999999999
+                          minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         group:
@@ -1978,27 +1912,27 @@ spec:
                                   description: The ServiceAccount that a member must have. Defaults to the one in the same namespace whose name is `policy`.
                                   maxLength: 317
                                   nullable: true
-                                  pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                  pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                   type: string
                                 policy:
                                   description: The members' `cache.name`, which defaults to the name of their SidecarPolicy in the same namespace.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - policy
                               type: object
                             port:
                               description: Port on the pod's IP for the other members. Defaults to 15474, plus one for each earlier listener that has a group.
-                              maximum: 65535.0
-                              minimum: 1.0
+                              maximum: 65535
+                              minimum: 1
                               nullable: true
                               type: integer
                             readers:
                               description: ServiceAccounts besides the members' own that may read through the group.
                               items:
                                 maxLength: 317
-                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 type: string
                               maxItems: 64
                               type: array
@@ -2028,11 +1962,11 @@ spec:
                               - enum:
                                 - 512Ki, 10Mi, 1.5Gi...
                               - multipleOf: 1
-                                pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                                pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                               description: 'Maximum disk space, at least 1Mi. Default: 1Gi.'
                               maxLength: 24
-                              maximum: 999999999.0
-                              minimum: 0.0
+                              maximum: 999999999
+                              minimum: 0
                               nullable: true
                               x-kubernetes-int-or-string: true
                             directory:
@@ -2047,11 +1981,11 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Maximum size of a response in the bucket. Default: 4Gi.'
                           maxLength: 24
-                          maximum: 999999999.0
-                          minimum: 0.0
+                          maximum: 999999999
+                          minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         minSize:
@@ -2059,18 +1993,18 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Minimum size of a response in the bucket. Default: 1Mi.'
                           maxLength: 24
-                          maximum: 999999999.0
-                          minimum: 0.0
+                          maximum: 999999999
+                          minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         name:
                           description: Name of the cache's group, and of its data on disk and in the bucket. Defaults to `kv.name`, or else the policy's name.
                           maxLength: 55
                           nullable: true
-                          pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                          pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                           type: string
                         publicPrefixes:
                           description: Path prefixes, `/PATH` or `HOST/PATH`, that all clients may read.
@@ -2089,7 +2023,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Time for which a client that a backend has allowed to read an object gets hits without another request to a backend. Defaults to `0s`.
                           maxLength: 32
                           nullable: true
@@ -2098,18 +2032,18 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Time to wait for the store''s first byte before falling back to a backend. Default: 250ms.'
                           maxLength: 32
                           type: string
                       type: object
                       x-kubernetes-validations:
                       - message: maxSize must be at most 4Gi, because an object is stored in one piece
-                        rule: '[(has(self.maxSize) ? self.maxSize : ''4Gi'')].all(most, quantity(string(most)).compareTo(quantity(''4Gi'')) <= 0)'
+                        rule: '[(has(self.maxSize)?self.maxSize:''4Gi'')].all(most,quantity(string(most)).compareTo(quantity(''4Gi''))<=0)'
                       - message: minSize must not be larger than maxSize
-                        rule: '[(has(self.minSize) ? self.minSize : ''1Mi'')].all(least, [(has(self.maxSize) ? self.maxSize : ''4Gi'')].all(most, quantity(string(least)).compareTo(quantity(string(most))) <= 0))'
+                        rule: '[(has(self.minSize)?self.minSize:''1Mi'')].all(least,[(has(self.maxSize)?self.maxSize:''4Gi'')].all(most,quantity(string(least)).compareTo(quantity(string(most)))<=0))'
                       - message: 'endpoint, bucket and credentialsSecret belong together: set all three, or none to cache only on local disk'
-                        rule: has(self.endpoint) == has(self.bucket) && has(self.bucket) == has(self.credentialsSecret)
+                        rule: has(self.endpoint)==has(self.bucket)&&has(self.bucket)==has(self.credentialsSecret)
                     downAnswer:
                       description: 'Response sent when no backend can serve a request. Default: Text.'
                       enum:
@@ -2138,17 +2072,17 @@ spec:
                             - enum:
                               - 404, 200-299...
                             - multipleOf: 1
-                              pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                              pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                             maxLength: 7
-                            maximum: 599.0
-                            minimum: 100.0
+                            maximum: 599
+                            minimum: 100
                             x-kubernetes-int-or-string: true
                           maxItems: 16
                           minItems: 1
                           type: array
                           x-kubernetes-validations:
                           - message: a range must be ascending, with the smaller code first, as in 200-299
-                            rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                            rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                         followRedirects:
                           description: Follows up to 10 redirects to the same backend.
                           type: boolean
@@ -2165,14 +2099,14 @@ spec:
                           type: object
                         healthyThreshold:
                           description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
-                          maximum: 100.0
-                          minimum: 1.0
+                          maximum: 100
+                          minimum: 1
                           type: integer
                         host:
                           anyOf:
                           - enum:
                             - HOST or HOST:PORT
-                          - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                          - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                           description: Host header of the check, for servers with virtual hosts. Defaults to the backend's address.
                           maxLength: 259
                           nullable: true
@@ -2190,14 +2124,14 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between checks of a backend. Default: 5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
                           description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
-                          maximum: 100.0
-                          minimum: 0.0
+                          maximum: 100
+                          minimum: 0
                           type: integer
                         lastSitePath:
                           anyOf:
@@ -2225,29 +2159,29 @@ spec:
                           type: string
                         port:
                           description: Port to send checks to. Defaults to the backend's port.
-                          maximum: 65535.0
-                          minimum: 1.0
+                          maximum: 65535
+                          minimum: 1
                           nullable: true
                           type: integer
                         timeout:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         unhealthyThreshold:
                           description: 'Number of consecutive failed checks that mark a backend down. Default: 3.'
-                          maximum: 100.0
-                          minimum: 1.0
+                          maximum: 100
+                          minimum: 1
                           type: integer
                       type: object
                       x-kubernetes-validations:
                       - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'') && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                        rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: lastSitePath and host need path, because they apply to HTTP checks; grpc allows host but not path
-                        rule: 'has(self.path) ? !has(self.grpc) : !has(self.lastSitePath) && (has(self.grpc) || !has(self.host))'
+                        rule: has(self.path)?!has(self.grpc):!has(self.lastSitePath)&&(has(self.grpc)||!has(self.host))
                     hostnames:
                       description: Intercepts traffic to an external host such as `db.example.com` on `port`.
                       items:
@@ -2263,16 +2197,16 @@ spec:
                       x-kubernetes-list-type: set
                       x-kubernetes-validations:
                       - message: 'localhost is the pod itself and cannot be captured: use another name'
-                        rule: '!(''localhost'' in self)'
+                        rule: '!(''localhost''in self)'
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
+                        rule: self.all(name,name.matches('[a-z-]'))
                     http2:
                       description: Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends.
                       properties:
                         backendMaxConcurrentStreams:
                           description: Maximum concurrent streams per backend connection before another is opened. Defaults to `100`.
-                          maximum: 65536.0
-                          minimum: 1.0
+                          maximum: 65536
+                          minimum: 1
                           nullable: true
                           type: integer
                         connectionWindow:
@@ -2280,24 +2214,24 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: Receive window of a client or backend connection, from 64Ki to 1Gi. Defaults to `8Mi`.
                           maxLength: 24
-                          maximum: 999999999.0
-                          minimum: 0.0
+                          maximum: 999999999
+                          minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                         maxConcurrentStreams:
                           description: Maximum concurrent streams per client connection. Defaults to `4096`.
-                          maximum: 65536.0
-                          minimum: 1.0
+                          maximum: 65536
+                          minimum: 1
                           nullable: true
                           type: integer
                         pingInterval:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this long; at least 1s.
                           maxLength: 32
                           nullable: true
@@ -2306,7 +2240,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Closes the connection if a keepalive PING is not answered within this time. Defaults to `20s`.
                           maxLength: 32
                           nullable: true
@@ -2316,39 +2250,39 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: Max stream receive window on client and backend connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
-                          maximum: 999999999.0
-                          minimum: 0.0
+                          maximum: 999999999
+                          minimum: 0
                           nullable: true
                           x-kubernetes-int-or-string: true
                       type: object
                       x-kubernetes-validations:
                       - message: streamWindow must be from 64Ki to 1Gi
-                        rule: '!has(self.streamWindow) || [self.streamWindow].all(window, quantity(string(window)).compareTo(quantity(''64Ki'')) >= 0 && quantity(string(window)).compareTo(quantity(''1Gi'')) <= 0)'
+                        rule: '!has(self.streamWindow)||[self.streamWindow].all(window,quantity(string(window)).compareTo(quantity(''64Ki''))>=0&&quantity(string(window)).compareTo(quantity(''1Gi''))<=0)'
                       - message: connectionWindow must be from 64Ki to 1Gi
-                        rule: '!has(self.connectionWindow) || [self.connectionWindow].all(window, quantity(string(window)).compareTo(quantity(''64Ki'')) >= 0 && quantity(string(window)).compareTo(quantity(''1Gi'')) <= 0)'
+                        rule: '!has(self.connectionWindow)||[self.connectionWindow].all(window,quantity(string(window)).compareTo(quantity(''64Ki''))>=0&&quantity(string(window)).compareTo(quantity(''1Gi''))<=0)'
                       - message: pingInterval must be at least 1s
-                        rule: '!has(self.pingInterval) || duration(self.pingInterval) >= duration(''1s'')'
+                        rule: '!has(self.pingInterval)||duration(self.pingInterval)>=duration(''1s'')'
                       - message: pingTimeout must be greater than zero
-                        rule: '!has(self.pingTimeout) || duration(self.pingTimeout) > duration(''0s'')'
+                        rule: '!has(self.pingTimeout)||duration(self.pingTimeout)>duration(''0s'')'
                     maxBodySize:
                       anyOf:
                       - enum:
                         - 512Ki, 10Mi, 1.5Gi...
                       - multipleOf: 1
-                        pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                        pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                       description: Maximum request body size, such as `10Mi`; 0 allows no body. Defaults to unlimited.
                       maxLength: 24
-                      maximum: 999999999.0
-                      minimum: 0.0
+                      maximum: 999999999
+                      minimum: 0
                       nullable: true
                       x-kubernetes-int-or-string: true
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     onClientClose:
                       description: 'How to handle a request whose client has half-closed the connection. Default: Answer.'
@@ -2363,41 +2297,41 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
                         consecutiveErrors:
                           description: 'Number of consecutive failures that eject a backend. Default: 5.'
-                          maximum: 1000.0
-                          minimum: 0.0
+                          maximum: 1000
+                          minimum: 0
                           type: integer
                         maxEjectedPercent:
                           description: 'Maximum percentage of a site''s usable backends that can be ejected, rounded down. Default: 50.'
-                          maximum: 100.0
-                          minimum: 0.0
+                          maximum: 100
+                          minimum: 0
                           type: integer
                         maxEjectionTime:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Maximum duration of an ejection. Default: 5m.'
                           maxLength: 32
                           type: string
                       type: object
                       x-kubernetes-validations:
                       - message: baseEjectionTime must be longer than zero and at most maxEjectionTime
-                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime) ? self.maxEjectionTime : ''5m''))'
+                        rule: (has(self.baseEjectionTime)?self.baseEjectionTime:'30s').matches('[1-9]')&&duration((has(self.baseEjectionTime)?self.baseEjectionTime:'30s'))<=duration((has(self.maxEjectionTime)?self.maxEjectionTime:'5m'))
                     port:
                       description: Port to listen on.
-                      maximum: 65535.0
-                      minimum: 1.0
+                      maximum: 65535
+                      minimum: 1
                       nullable: true
                       type: integer
                       x-kubernetes-validations:
                       - message: 'port must not be 15470, where the sidecar serves /live, /ready and /metrics: choose another'
-                        rule: self != 15470
+                        rule: self!=15470
                     proxyProtocol:
                       description: PROXY protocol settings.
                       properties:
@@ -2411,8 +2345,8 @@ spec:
                         properties:
                           burst:
                             description: Maximum burst of requests after an idle period. Defaults to the value of `requests`.
-                            maximum: 100000.0
-                            minimum: 1.0
+                            maximum: 100000
+                            minimum: 1
                             nullable: true
                             type: integer
                           header:
@@ -2430,14 +2364,14 @@ spec:
                             anyOf:
                             - enum:
                               - 1500ms, 5s, 1h30m...
-                            - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                            - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                             description: 'Period that `requests` applies to. Default: 1s.'
                             maxLength: 32
                             type: string
                           requests:
                             description: Number of requests allowed per period (see `per`).
-                            maximum: 1000000.0
-                            minimum: 1.0
+                            maximum: 1000000
+                            minimum: 1
                             type: integer
                           scope:
                             description: 'How requests are grouped. Default: Listener.'
@@ -2453,11 +2387,11 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - message: name must consist of lower-case letters, digits and dashes
-                          rule: self.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                          rule: self.name.matches('^[a-z0-9]+(-+[a-z0-9]+)*$')
                         - message: 'scope: Header needs header, and header needs scope: Header'
-                          rule: '((has(self.scope) ? self.scope : ''Listener'') == ''Header'') == has(self.header)'
+                          rule: ((has(self.scope)?self.scope:'Listener')=='Header')==has(self.header)
                         - message: per must be longer than zero, and at most 24h
-                          rule: 'duration((has(self.per) ? self.per : ''1s'')) > duration(''0s'') && duration((has(self.per) ? self.per : ''1s'')) <= duration(''24h'')'
+                          rule: duration((has(self.per)?self.per:'1s'))>duration('0s')&&duration((has(self.per)?self.per:'1s'))<=duration('24h')
                       maxItems: 8
                       nullable: true
                       type: array
@@ -2469,15 +2403,15 @@ spec:
                       properties:
                         attempts:
                           description: Maximum number of retries after the first try. Defaults to `2`.
-                          maximum: 10.0
-                          minimum: 0.0
+                          maximum: 10
+                          minimum: 0
                           nullable: true
                           type: integer
                         backoff:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Minimum delay before a retry. Defaults to no delay.
                           maxLength: 32
                           nullable: true
@@ -2485,8 +2419,8 @@ spec:
                         codes:
                           description: HTTP statuses, from 400 to 599, that trigger a retry. Defaults to 502, 503 and 504.
                           items:
-                            maximum: 599.0
-                            minimum: 400.0
+                            maximum: 599
+                            minimum: 400
                             type: integer
                           maxItems: 200
                           nullable: true
@@ -2570,7 +2504,7 @@ spec:
                                           allowOrigins:
                                             items:
                                               maxLength: 253
-                                              pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
+                                              pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:\d{1,5})?)$
                                               type: string
                                             maxItems: 64
                                             type: array
@@ -2584,7 +2518,7 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           maxAge:
-                                            minimum: 1.0
+                                            minimum: 1
                                             type: integer
                                         type: object
                                       requestHeaderModifier:
@@ -2654,8 +2588,8 @@ spec:
                                                 nullable: true
                                                 type: string
                                               port:
-                                                maximum: 65535.0
-                                                minimum: 1.0
+                                                maximum: 65535
+                                                minimum: 1
                                                 nullable: true
                                                 type: integer
                                             required:
@@ -2669,19 +2603,19 @@ spec:
                                             nullable: true
                                             properties:
                                               denominator:
-                                                maximum: 1000000.0
-                                                minimum: 1.0
+                                                maximum: 1000000
+                                                minimum: 1
                                                 type: integer
                                               numerator:
-                                                maximum: 1000000.0
-                                                minimum: 0.0
+                                                maximum: 1000000
+                                                minimum: 0
                                                 type: integer
                                             required:
                                             - numerator
                                             type: object
                                           percent:
-                                            maximum: 100.0
-                                            minimum: 0.0
+                                            maximum: 100
+                                            minimum: 0
                                             nullable: true
                                             type: integer
                                         required:
@@ -2693,7 +2627,7 @@ spec:
                                           hostname:
                                             maxLength: 253
                                             nullable: true
-                                            pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                            pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                             type: string
                                           path:
                                             nullable: true
@@ -2723,8 +2657,8 @@ spec:
                                             - type
                                             type: object
                                           port:
-                                            maximum: 65535.0
-                                            minimum: 1.0
+                                            maximum: 65535
+                                            minimum: 1
                                             nullable: true
                                             type: integer
                                           scheme:
@@ -2741,8 +2675,8 @@ spec:
                                             - 303
                                             - 307
                                             - 308
-                                            maximum: 65535.0
-                                            minimum: 0.0
+                                            maximum: 65535
+                                            minimum: 0
                                             type: integer
                                         type: object
                                       responseHeaderModifier:
@@ -2812,7 +2746,7 @@ spec:
                                           hostname:
                                             maxLength: 253
                                             nullable: true
-                                            pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                            pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                             type: string
                                           path:
                                             nullable: true
@@ -2861,14 +2795,14 @@ spec:
                                   type: string
                                 port:
                                   description: Port number of the Service (policies only).
-                                  maximum: 65535.0
-                                  minimum: 1.0
+                                  maximum: 65535
+                                  minimum: 1
                                   nullable: true
                                   type: integer
                                 weight:
                                   description: Share of requests relative to the route's other sites, regardless of how many backends each has. Defaults to `1`.
-                                  maximum: 1000000.0
-                                  minimum: 0.0
+                                  maximum: 1000000
+                                  minimum: 0
                                   type: integer
                               required:
                               - name
@@ -2909,7 +2843,7 @@ spec:
                                       description: Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
-                                        pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
+                                        pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:\d{1,5})?)$
                                         type: string
                                       maxItems: 64
                                       type: array
@@ -2925,7 +2859,7 @@ spec:
                                       x-kubernetes-list-type: set
                                     maxAge:
                                       description: Seconds for which a browser may cache the result of a preflight request. Defaults to `5`.
-                                      minimum: 1.0
+                                      minimum: 1
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
@@ -2990,7 +2924,7 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: 'framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host'
-                                    rule: '[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
+                                    rule: '[has(self.set)?self.set.map(h,h.name):[],has(self.add)?self.add.map(h,h.name):[],has(self.remove)?self.remove:[]].all(names,names.all(n,!n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
                                   description: Mirrors requests to another site.
                                   nullable: true
@@ -3011,8 +2945,8 @@ spec:
                                           type: string
                                         port:
                                           description: Port number of the Service (policies only).
-                                          maximum: 65535.0
-                                          minimum: 1.0
+                                          maximum: 65535
+                                          minimum: 1
                                           nullable: true
                                           type: integer
                                       required:
@@ -3029,21 +2963,21 @@ spec:
                                       properties:
                                         denominator:
                                           description: Denominator of the fraction. Defaults to `100`.
-                                          maximum: 1000000.0
-                                          minimum: 1.0
+                                          maximum: 1000000
+                                          minimum: 1
                                           type: integer
                                         numerator:
                                           description: Numerator of the fraction.
-                                          maximum: 1000000.0
-                                          minimum: 0.0
+                                          maximum: 1000000
+                                          minimum: 0
                                           type: integer
                                       required:
                                       - numerator
                                       type: object
                                     percent:
                                       description: Percentage of requests to mirror. Defaults to `100`.
-                                      maximum: 100.0
-                                      minimum: 0.0
+                                      maximum: 100
+                                      minimum: 0
                                       nullable: true
                                       type: integer
                                   required:
@@ -3051,9 +2985,9 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: only one of percent and fraction is allowed
-                                    rule: '!has(self.percent) || !has(self.fraction)'
+                                    rule: '!has(self.percent)||!has(self.fraction)'
                                   - message: 'fraction must not be more than 1: lower numerator, or raise denominator'
-                                    rule: '!has(self.fraction) || self.fraction.numerator <= (has(self.fraction.denominator) ? self.fraction.denominator : 100)'
+                                    rule: '!has(self.fraction)||self.fraction.numerator<=(has(self.fraction.denominator)?self.fraction.denominator:100)'
                                 requestRedirect:
                                   description: Responds with a redirect.
                                   nullable: true
@@ -3062,7 +2996,7 @@ spec:
                                       description: Host name to redirect to, without a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
-                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       type: string
                                     path:
                                       description: Replacement path.
@@ -3097,11 +3031,11 @@ spec:
                                       type: object
                                       x-kubernetes-validations:
                                       - message: path must set exactly the field that matches its type
-                                        rule: has(self.replaceFullPath) == (self.type == 'ReplaceFullPath') && has(self.replacePrefixMatch) == (self.type == 'ReplacePrefixMatch')
+                                        rule: has(self.replaceFullPath)==(self.type=='ReplaceFullPath')&&has(self.replacePrefixMatch)==(self.type=='ReplacePrefixMatch')
                                     port:
                                       description: Port to redirect to. Defaults to the port of `scheme` if that is set, or else the request's port.
-                                      maximum: 65535.0
-                                      minimum: 1.0
+                                      maximum: 65535
+                                      minimum: 1
                                       nullable: true
                                       type: integer
                                     scheme:
@@ -3120,25 +3054,22 @@ spec:
                                       - 303
                                       - 307
                                       - 308
-                                      maximum: 65535.0
-                                      minimum: 0.0
+                                      maximum: 65535
+                                      minimum: 0
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
-                                  description: Modifies response headers.
+                                  description: Modifies response headers. See the policy reference.
                                   nullable: true
                                   properties:
                                     add:
-                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -3152,7 +3083,6 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
-                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -3161,16 +3091,13 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
-                                      description: Headers to set, replacing existing values.
                                       items:
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -3186,7 +3113,7 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: 'framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host'
-                                    rule: '[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
+                                    rule: '[has(self.set)?self.set.map(h,h.name):[],has(self.add)?self.add.map(h,h.name):[],has(self.remove)?self.remove:[]].all(names,names.all(n,!n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
                                   description: Type of the filter.
                                   enum:
@@ -3205,7 +3132,7 @@ spec:
                                       description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
-                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       type: string
                                     path:
                                       description: Replacement path.
@@ -3240,14 +3167,14 @@ spec:
                                       type: object
                                       x-kubernetes-validations:
                                       - message: path must set exactly the field that matches its type
-                                        rule: has(self.replaceFullPath) == (self.type == 'ReplaceFullPath') && has(self.replacePrefixMatch) == (self.type == 'ReplacePrefixMatch')
+                                        rule: has(self.replaceFullPath)==(self.type=='ReplaceFullPath')&&has(self.replacePrefixMatch)==(self.type=='ReplacePrefixMatch')
                                   type: object
                               required:
                               - type
                               type: object
                               x-kubernetes-validations:
                               - message: a filter must set exactly the field that matches its type
-                                rule: has(self.requestHeaderModifier) == (self.type == 'RequestHeaderModifier') && has(self.responseHeaderModifier) == (self.type == 'ResponseHeaderModifier') && has(self.requestRedirect) == (self.type == 'RequestRedirect') && has(self.urlRewrite) == (self.type == 'URLRewrite') && has(self.requestMirror) == (self.type == 'RequestMirror') && has(self.cors) == (self.type == 'CORS')
+                                rule: has(self.requestHeaderModifier)==(self.type=='RequestHeaderModifier')&&has(self.responseHeaderModifier)==(self.type=='ResponseHeaderModifier')&&has(self.requestRedirect)==(self.type=='RequestRedirect')&&has(self.urlRewrite)==(self.type=='URLRewrite')&&has(self.requestMirror)==(self.type=='RequestMirror')&&has(self.cors)==(self.type=='CORS')
                             maxItems: 8
                             minItems: 1
                             type: array
@@ -3287,7 +3214,7 @@ spec:
                                     type: object
                                     x-kubernetes-validations:
                                     - message: value must be a regular expression in RE2 syntax
-                                      rule: '!has(self.type) || self.type != ''RegularExpression'' || (''''.matches(self.value) ? true : true)'
+                                      rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
                                   type: array
                                   x-kubernetes-list-map-keys:
@@ -3326,26 +3253,23 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: value must be a path that begins with /, without //, /../, query or fragment
-                                    rule: (has(self.type) && self.type == 'RegularExpression') || !has(self.value) || (self.value.startsWith('/') && !self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
+                                    rule: (has(self.type)&&self.type=='RegularExpression')||!has(self.value)||(self.value.startsWith('/')&&!self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
                                   - message: value must be a regular expression in RE2 syntax
-                                    rule: '!has(self.type) || self.type != ''RegularExpression'' || !has(self.value) || (''''.matches(self.value) ? true : true)'
+                                    rule: '!has(self.type)||self.type!=''RegularExpression''||!has(self.value)||(''''.matches(self.value)?true:true)'
                                 queryParams:
-                                  description: Query parameters to match.
+                                  description: Query parameters to match. See the policy reference.
                                   items:
                                     properties:
                                       name:
-                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
-                                        description: How to compare the value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
-                                        description: Value or regular expression to match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -3355,7 +3279,7 @@ spec:
                                     type: object
                                     x-kubernetes-validations:
                                     - message: value must be a regular expression in RE2 syntax
-                                      rule: '!has(self.type) || self.type != ''RegularExpression'' || (''''.matches(self.value) ? true : true)'
+                                      rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
                                   type: array
                                   x-kubernetes-list-map-keys:
@@ -3384,15 +3308,15 @@ spec:
                             properties:
                               attempts:
                                 description: Maximum number of retries after the first try. Defaults to `2`.
-                                maximum: 10.0
-                                minimum: 0.0
+                                maximum: 10
+                                minimum: 0
                                 nullable: true
                                 type: integer
                               backoff:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Minimum delay before a retry. Defaults to no delay.
                                 maxLength: 32
                                 nullable: true
@@ -3400,8 +3324,8 @@ spec:
                               codes:
                                 description: HTTP statuses, from 400 to 599, that trigger a retry. Defaults to 502, 503 and 504.
                                 items:
-                                  maximum: 599.0
-                                  minimum: 400.0
+                                  maximum: 599
+                                  minimum: 400
                                   type: integer
                                 maxItems: 200
                                 nullable: true
@@ -3451,7 +3375,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
@@ -3503,7 +3427,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: exactly one of user, header and cookie is required
-                              rule: 'has(self.user) ? !has(self.header) && !has(self.cookie) : has(self.header) != has(self.cookie)'
+                              rule: has(self.user)?!has(self.header)&&!has(self.cookie):has(self.header)!=has(self.cookie)
                           timeouts:
                             description: Timeouts for this route, overriding the listener's.
                             properties:
@@ -3511,7 +3435,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Per-try timeout, until the end of the response.
                                 maxLength: 32
                                 nullable: true
@@ -3520,7 +3444,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Timeout for the entire request, including retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
@@ -3531,13 +3455,13 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - message: 'backendRefs cannot be used with a RequestRedirect, which sends nothing to backends: remove one of them'
-                          rule: '!has(self.filters) || !self.filters.exists(f, f.type == ''RequestRedirect'') || !has(self.backendRefs)'
+                          rule: '!has(self.filters)||!self.filters.exists(f,f.type==''RequestRedirect'')||!has(self.backendRefs)'
                         - message: 'a route must not have two filters of the same type: merge them into one'
-                          rule: '!has(self.filters) || [''RequestHeaderModifier'', ''ResponseHeaderModifier'', ''RequestRedirect'', ''URLRewrite'', ''CORS''].all(t, self.filters.filter(f, f.type == t).size() < 2)'
+                          rule: '!has(self.filters)||[''RequestHeaderModifier'',''ResponseHeaderModifier'',''RequestRedirect'',''URLRewrite'',''CORS''].all(t,self.filters.filter(f,f.type==t).size()<2)'
                         - message: 'a redirected request reaches no backend, and must be neither rewritten nor mirrored: remove one of the two filters'
-                          rule: '!has(self.filters) || !(self.filters.exists(f, f.type == ''RequestRedirect'') && self.filters.exists(f, f.type in [''URLRewrite'', ''RequestMirror'']))'
+                          rule: '!has(self.filters)||!(self.filters.exists(f,f.type==''RequestRedirect'')&&self.filters.exists(f,f.type in[''URLRewrite'',''RequestMirror'']))'
                         - message: replacePrefixMatch needs matches of type PathPrefix, because it replaces the matched prefix
-                          rule: '!has(self.filters) || !self.filters.exists(f, (has(f.urlRewrite) && has(f.urlRewrite.path) && has(f.urlRewrite.path.replacePrefixMatch)) || (has(f.requestRedirect) && has(f.requestRedirect.path) && has(f.requestRedirect.path.replacePrefixMatch))) || !has(self.matches) || self.matches.all(m, !has(m.path) || !has(m.path.type) || m.path.type == ''PathPrefix'')'
+                          rule: '!has(self.filters)||!self.filters.exists(f,(has(f.urlRewrite)&&has(f.urlRewrite.path)&&has(f.urlRewrite.path.replacePrefixMatch))||(has(f.requestRedirect)&&has(f.requestRedirect.path)&&has(f.requestRedirect.path.replacePrefixMatch)))||!has(self.matches)||self.matches.all(m,!has(m.path)||!has(m.path.type)||m.path.type==''PathPrefix'')'
                       maxItems: 16
                       minItems: 1
                       type: array
@@ -3552,7 +3476,7 @@ spec:
                           anyOf:
                           - enum:
                             - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           description: Name of the Service, such as `api`, without its namespace or domain.
                           maxLength: 63
                           type: string
@@ -3560,7 +3484,7 @@ spec:
                           description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         port:
                           anyOf:
@@ -3568,10 +3492,10 @@ spec:
                           - {}
                           description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                           maxLength: 63
-                          maximum: 65535.0
-                          minimum: 1.0
+                          maximum: 65535
+                          minimum: 1
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           x-kubernetes-int-or-string: true
                       required:
                       - name
@@ -3617,7 +3541,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - HOST or HOST:PORT
-                                  - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                                  - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                                   maxLength: 259
                                   type: string
                                 maxItems: 16
@@ -3630,7 +3554,7 @@ spec:
                                   name:
                                     description: Name of the Secret.
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
@@ -3638,12 +3562,12 @@ spec:
                               region:
                                 description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               service:
                                 description: 'Signing name of the AWS service, such as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               unsignedPayload:
                                 description: Leaves S3 request bodies unsigned on plaintext connections too; over TLS they are never signed.
@@ -3661,21 +3585,21 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -3694,14 +3618,14 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
                                       description: Port to use with each address.
-                                      maximum: 65535.0
-                                      minimum: 1.0
+                                      maximum: 65535
+                                      minimum: 1
                                       type: integer
                                     record:
                                       description: Record type. Defaults to `Addresses`.
@@ -3713,7 +3637,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
@@ -3723,7 +3647,7 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   description: The endpoints of a Kubernetes Service.
                                   nullable: true
@@ -3732,7 +3656,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - NAME alone, with the namespace in its own field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       description: Name of the Service, such as `api`, without its namespace or domain.
                                       maxLength: 63
                                       type: string
@@ -3740,7 +3664,7 @@ spec:
                                       description: Namespace of the Service. Defaults to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
@@ -3748,10 +3672,10 @@ spec:
                                       - {}
                                       description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                       maxLength: 63
-                                      maximum: 65535.0
-                                      minimum: 1.0
+                                      maximum: 65535
+                                      minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -3759,13 +3683,13 @@ spec:
                                   type: object
                                 weight:
                                   description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
-                                  maximum: 1000.0
-                                  minimum: 0.0
+                                  maximum: 1000
+                                  minimum: 0
                                   type: integer
                               type: object
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 16
                             minItems: 1
                             type: array
@@ -3773,7 +3697,7 @@ spec:
                             anyOf:
                             - enum:
                               - HOST or HOST:PORT
-                            - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                            - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                             description: Overrides the `Host` header in requests and health checks.
                             maxLength: 259
                             nullable: true
@@ -3781,7 +3705,7 @@ spec:
                           name:
                             description: Name of the site in logs, metrics and errors.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                           onlyByRoute:
                             description: Excludes the site from the failover order, so that it serves only routes that reference it.
@@ -3825,12 +3749,12 @@ spec:
                                   key:
                                     description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                     maxLength: 253
-                                    pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                    pattern: ^[-\w][-.\w]*$
                                     type: string
                                   name:
                                     description: Name of the Secret.
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
@@ -3842,7 +3766,7 @@ spec:
                                   name:
                                     description: Name of the Secret.
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
@@ -3867,7 +3791,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - NAMESPACE/ACCOUNT
-                                      - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                      - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                       maxLength: 317
                                       type: string
                                     maxItems: 64
@@ -3894,23 +3818,23 @@ spec:
                                 description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                 maxLength: 253
                                 nullable: true
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 type: string
                             type: object
                             x-kubernetes-validations:
                             - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                              rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                              rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                             - message: minVersion must not be newer than maxVersion
-                              rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                              rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                             - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                              rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                              rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                         required:
                         - backends
                         - name
                         type: object
                         x-kubernetes-validations:
                         - message: tls.identity.accounts is required for backends given by addresses or dns
-                          rule: '!has(self.tls) || !has(self.tls.identity) || has(self.tls.identity.accounts) || self.backends.all(b, has(b.service))'
+                          rule: '!has(self.tls)||!has(self.tls.identity)||has(self.tls.identity.accounts)||self.backends.all(b,has(b.service))'
                       maxItems: 8
                       minItems: 1
                       type: array
@@ -3921,7 +3845,7 @@ spec:
                       anyOf:
                       - enum:
                         - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                       description: Time over which a new or recovered backend ramps up from 10% to its full share of requests.
                       maxLength: 32
                       nullable: true
@@ -3933,7 +3857,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for connecting to a backend, including TLS. Default: 2s.'
                           maxLength: 32
                           type: string
@@ -3941,7 +3865,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Time to wait for the response to a GET or HEAD before it may be retried on another backend.
                           maxLength: 32
                           type: string
@@ -3949,7 +3873,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Fails a request that makes no progress in either direction for this long. Default: 5m.'
                           maxLength: 32
                           type: string
@@ -3957,7 +3881,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'How long an idle backend connection is kept open. Default: 3s.'
                           maxLength: 32
                           type: string
@@ -3965,7 +3889,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Timeout for the entire request, including retries and bodies. Defaults to no timeout.
                           maxLength: 32
                           nullable: true
@@ -3973,7 +3897,7 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: connect, firstByte, idle and total must be longer than zero
-                        rule: '[(has(self.connect) ? self.connect : ''2s''), (has(self.firstByte) ? self.firstByte : ''5s''), (has(self.idle) ? self.idle : ''5m'')].all(limit, limit.matches(''[1-9]'')) && (!has(self.total) || self.total.matches(''[1-9]''))'
+                        rule: '[(has(self.connect)?self.connect:''2s''),(has(self.firstByte)?self.firstByte:''5s''),(has(self.idle)?self.idle:''5m'')].all(limit,limit.matches(''[1-9]''))&&(!has(self.total)||self.total.matches(''[1-9]''))'
                     tls:
                       allOf:
                       - anyOf:
@@ -4004,7 +3928,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -4025,12 +3949,12 @@ spec:
                                 key:
                                   description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -4048,7 +3972,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 maxLength: 317
                                 type: string
                               maxItems: 64
@@ -4071,7 +3995,7 @@ spec:
                               description: Host names and IP addresses to include in the certificate.
                               items:
                                 maxLength: 253
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 type: string
                               maxItems: 16
                               minItems: 1
@@ -4082,9 +4006,9 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: exactly one of certificateSecret, selfSigned and identity is required
-                        rule: '[has(self.certificateSecret), has(self.selfSigned), has(self.identity)].exists_one(set, set)'
+                        rule: '[has(self.certificateSecret),has(self.selfSigned),has(self.identity)].exists_one(set,set)'
                       - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
-                        rule: '!has(self.identity) || !has(self.clientCa)'
+                        rule: '!has(self.identity)||!has(self.clientCa)'
                     tracing:
                       description: Traces each request using W3C Trace Context.
                       nullable: true
@@ -4100,12 +4024,12 @@ spec:
                                 key:
                                   description: 'Key in the Secret that holds the headers. Default: headers.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -4116,49 +4040,42 @@ spec:
                               minLength: 1
                               type: string
                             tls:
-                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image).
+                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). See the policy reference.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 identity:
-                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
                                           - NAMESPACE/ACCOUNT
-                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                         maxLength: 317
                                         type: string
                                       maxItems: 64
@@ -4167,39 +4084,35 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
-                                  pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                  pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                   type: string
                               type: object
                               x-kubernetes-validations:
                               - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                                rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                                rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                               - message: minVersion must not be newer than maxVersion
-                                rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                                rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                                rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                                rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                             url:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: URL of the collector's traces endpoint, such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
                               type: string
@@ -4208,13 +4121,13 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: tls needs an https URL
-                            rule: '!has(self.tls) || self.url.startsWith(''https://'')'
+                            rule: '!has(self.tls)||self.url.startsWith(''https://'')'
                           - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
-                            rule: '!has(self.tls) || !has(self.tls.identity)'
+                            rule: '!has(self.tls)||!has(self.tls.identity)'
                         sampleOneIn:
                           description: 'Samples one in this many new traces, chosen at random. Default: 1.'
-                          maximum: 1000000.0
-                          minimum: 1.0
+                          maximum: 1000000
+                          minimum: 1
                           type: integer
                       type: object
                     trafficDistribution:
@@ -4230,7 +4143,7 @@ spec:
                         anyOf:
                         - enum:
                           - 10.0.0.0/8, fd00::/8, 192.0.2.1...
-                        - pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                        - pattern: ^(((25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})(/(3[0-2]|[12]?\d))?|((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)(/(12[0-8]|1[01]\d|[1-9]?\d))?)$
                         maxLength: 43
                         type: string
                       maxItems: 32
@@ -4241,25 +4154,25 @@ spec:
                   type: object
                   x-kubernetes-validations:
                   - message: 'balance: HeaderHash needs hashHeader, and hashHeader needs balance: HeaderHash'
-                    rule: '((has(self.balance) ? self.balance : ''LeastRequest'') == ''HeaderHash'') == has(self.hashHeader)'
+                    rule: ((has(self.balance)?self.balance:'LeastRequest')=='HeaderHash')==has(self.hashHeader)
                   - message: port is required, unless address is a Unix socket, which has none
-                    rule: 'has(self.service) || has(self.port) != (has(self.address) ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
+                    rule: has(self.service)||has(self.port)!=(has(self.address)?self.address:'127.0.0.1').startsWith('unix:')
                   - message: 'address cannot be set with service or hostnames, because it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address) ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                    rule: '!(has(self.service)||has(self.hostnames))||(has(self.address)?self.address:''127.0.0.1'')==''127.0.0.1'''
                   - message: 'a listener with service uses that Service''s names and port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                    rule: '!has(self.service)||!(has(self.hostnames)||has(self.port))'
                   - message: backends or sites is required unless service or hostnames is set
-                    rule: has(self.backends) || has(self.sites) || has(self.service) || has(self.hostnames)
+                    rule: has(self.backends)||has(self.sites)||has(self.service)||has(self.hostnames)
                   - message: 'backends cannot be combined with sites: move the backends into a site'
-                    rule: '!has(self.backends) || !has(self.sites)'
+                    rule: '!has(self.backends)||!has(self.sites)'
                   - message: authentication.clientCertificates needs tls.clientCa or tls.identity
-                    rule: '!has(self.authentication) || !(has(self.authentication.clientCertificates) ? self.authentication.clientCertificates : false) || (has(self.tls) && (has(self.tls.clientCa) || has(self.tls.identity)))'
+                    rule: '!has(self.authentication)||!(has(self.authentication.clientCertificates)?self.authentication.clientCertificates:false)||(has(self.tls)&&(has(self.tls.clientCa)||has(self.tls.identity)))'
                   - message: 'a rate limit with scope: User needs authentication that identifies users: add it, or set external.responseHeaders'
-                    rule: '!has(self.rateLimits) || self.rateLimits.all(l, (has(l.scope) ? l.scope : ''Listener'') != ''User'') || (has(self.authentication) && (has(self.authentication.apiKeys) || has(self.authentication.jwt) || has(self.authentication.basic) || has(self.authentication.oidc) || (has(self.authentication.clientCertificates) ? self.authentication.clientCertificates : false) || (has(self.authentication.external) && has(self.authentication.external.responseHeaders) && self.authentication.external.responseHeaders.size() > 0)))'
+                    rule: '!has(self.rateLimits)||self.rateLimits.all(l,(has(l.scope)?l.scope:''Listener'')!=''User'')||(has(self.authentication)&&(has(self.authentication.apiKeys)||has(self.authentication.jwt)||has(self.authentication.basic)||has(self.authentication.oidc)||(has(self.authentication.clientCertificates)?self.authentication.clientCertificates:false)||(has(self.authentication.external)&&has(self.authentication.external.responseHeaders)&&self.authentication.external.responseHeaders.size()>0)))'
                   - message: 'a route with splitBy.user needs authentication that identifies users: add it, or set external.responseHeaders'
-                    rule: '!has(self.routes) || !self.routes.exists(r, has(r.splitBy) && has(r.splitBy.user)) || (has(self.authentication) && (has(self.authentication.apiKeys) || has(self.authentication.jwt) || has(self.authentication.basic) || has(self.authentication.oidc) || (has(self.authentication.clientCertificates) ? self.authentication.clientCertificates : false) || (has(self.authentication.external) && has(self.authentication.external.responseHeaders) && self.authentication.external.responseHeaders.size() > 0)))'
+                    rule: '!has(self.routes)||!self.routes.exists(r,has(r.splitBy)&&has(r.splitBy.user))||(has(self.authentication)&&(has(self.authentication.apiKeys)||has(self.authentication.jwt)||has(self.authentication.basic)||has(self.authentication.oidc)||(has(self.authentication.clientCertificates)?self.authentication.clientCertificates:false)||(has(self.authentication.external)&&has(self.authentication.external.responseHeaders)&&self.authentication.external.responseHeaders.size()>0)))'
                   - message: each of a route's backendRefs must name one of the listener's sites, or a Service with its port
-                    rule: '!has(self.routes) || self.routes.all(r, !has(r.backendRefs) || r.backendRefs.all(b, has(b.port) || (!has(b.__namespace__) && has(self.sites) && self.sites.exists(s, s.name == b.name))))'
+                    rule: '!has(self.routes)||self.routes.all(r,!has(r.backendRefs)||r.backendRefs.all(b,has(b.port)||(!has(b.__namespace__)&&has(self.sites)&&self.sites.exists(s,s.name==b.name))))'
                 maxItems: 16
                 type: array
                 x-kubernetes-list-map-keys:
@@ -4267,9 +4180,9 @@ spec:
                 x-kubernetes-list-type: map
                 x-kubernetes-validations:
                 - message: 'two listeners must not have the same address and port: change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b, !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port) ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address) ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address) ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address) ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address : ''127.0.0.1''))))'
+                  rule: self.all(a,has(a.service)||has(a.hostnames)||self.exists_one(b,!has(b.service)&&!has(b.hostnames)&&(has(a.port)&&has(b.port)?a.port==b.port&&((has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1')||(has(a.address)?a.address:'127.0.0.1')in['0.0.0.0','::']||(has(b.address)?b.address:'127.0.0.1')in['0.0.0.0','::']):(has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1'))))
                 - message: 'two listeners must not capture the same name and port: remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service) && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b, has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+                  rule: self.all(a,(!has(a.service)||self.exists_one(b,has(b.service)&&a.service==b.service))&&(!has(a.hostnames)||self.exists_one(b,has(b.hostnames)&&a.port==b.port&&a.hostnames==b.hostnames)))
               injection:
                 default:
                   drainTimeout: 30s
@@ -4285,7 +4198,7 @@ spec:
                     anyOf:
                     - enum:
                       - 1500ms, 5s, 1h30m...
-                    - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                     default: 30s
                     description: Time allowed for in-flight requests to finish when the pod is terminating.
                     maxLength: 32
@@ -4294,7 +4207,7 @@ spec:
                     description: Sidecar image. Defaults to the operator's sidecar image (the chart value `sidecarImage`).
                     maxLength: 512
                     nullable: true
-                    pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
+                    pattern: ^[A-Za-z0-9][\w.:/@-]*$
                     type: string
                   imagePullPolicy:
                     description: Pull policy of the sidecar image. Defaults to the chart value `sidecarImage.pullPolicy`.
@@ -4310,7 +4223,7 @@ spec:
                         name:
                           description: Name of the Secret in the pod's namespace.
                           maxLength: 253
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                          pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                           type: string
                       required:
                       - name
@@ -4321,31 +4234,27 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                   livenessProbe:
-                    description: Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3 failures.
+                    description: Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3 failures. See the policy reference.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the kubelet restarts the sidecar.
-                        maximum: 86400.0
-                        minimum: 1.0
+                        maximum: 86400
+                        minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the first probe.
-                        maximum: 3600.0
-                        minimum: 0.0
+                        maximum: 3600
+                        minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
-                        maximum: 3600.0
-                        minimum: 1.0
+                        maximum: 3600
+                        minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
-                        maximum: 3600.0
-                        minimum: 1.0
+                        maximum: 3600
+                        minimum: 1
                         nullable: true
                         type: integer
                     type: object
@@ -4399,7 +4308,7 @@ spec:
                         anyOf:
                         - enum:
                           - http(s)://HOST[:PORT][/PATH]
-                        - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                        - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                         description: URL of a proxy that needs no credentials, such as `http://proxy.example.com:3128`.
                         maxLength: 2048
                         nullable: true
@@ -4412,12 +4321,12 @@ spec:
                             default: url
                             description: Key in the Secret that holds the URL.
                             maxLength: 253
-                            pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                            pattern: ^[-\w][-.\w]*$
                             type: string
                           name:
                             description: Name of the Secret.
                             maxLength: 253
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                             type: string
                         required:
                         - name
@@ -4425,7 +4334,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: exactly one of url and urlSecret is required
-                      rule: has(self.url) != has(self.urlSecret)
+                      rule: has(self.url)!=has(self.urlSecret)
                   resources:
                     default:
                       limits: {}
@@ -4441,11 +4350,11 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
-                            maximum: 999999999999999.0
-                            minimum: 0.0
+                            maximum: 999999999999999
+                            minimum: 0
                             nullable: true
                             x-kubernetes-int-or-string: true
                           ephemeral-storage:
@@ -4453,11 +4362,11 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
-                            maximum: 999999999999999.0
-                            minimum: 0.0
+                            maximum: 999999999999999
+                            minimum: 0
                             nullable: true
                             x-kubernetes-int-or-string: true
                           memory:
@@ -4465,11 +4374,11 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
-                            maximum: 999999999999999.0
-                            minimum: 0.0
+                            maximum: 999999999999999
+                            minimum: 0
                             nullable: true
                             x-kubernetes-int-or-string: true
                         type: object
@@ -4482,11 +4391,11 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
-                            maximum: 999999999999999.0
-                            minimum: 0.0
+                            maximum: 999999999999999
+                            minimum: 0
                             nullable: true
                             x-kubernetes-int-or-string: true
                           ephemeral-storage:
@@ -4494,11 +4403,11 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
-                            maximum: 999999999999999.0
-                            minimum: 0.0
+                            maximum: 999999999999999
+                            minimum: 0
                             nullable: true
                             x-kubernetes-int-or-string: true
                           memory:
@@ -4506,22 +4415,22 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
-                            maximum: 999999999999999.0
-                            minimum: 0.0
+                            maximum: 999999999999999
+                            minimum: 0
                             nullable: true
                             x-kubernetes-int-or-string: true
                         type: object
                     type: object
                     x-kubernetes-validations:
                     - message: 'requests.cpu must not be more than limits.cpu: raise the limit or lower the request'
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.cpu) || !has(self.limits.cpu) || quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu))) <= 0'
+                      rule: '!has(self.requests)||!has(self.limits)||!has(self.requests.cpu)||!has(self.limits.cpu)||quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu)))<=0'
                     - message: 'requests.memory must not be more than limits.memory: raise the limit or lower the request'
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.memory) || !has(self.limits.memory) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory))) <= 0'
+                      rule: '!has(self.requests)||!has(self.limits)||!has(self.requests.memory)||!has(self.limits.memory)||quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory)))<=0'
                     - message: 'requests.ephemeral-storage must not be more than limits.ephemeral-storage: raise the limit or lower the request'
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage) || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage))) <= 0'
+                      rule: '!has(self.requests)||!has(self.limits)||!has(self.requests.ephemeral__dash__storage)||!has(self.limits.ephemeral__dash__storage)||quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage)))<=0'
                   rollout:
                     description: Rolls out a new image, from the policy or the operator, to a fraction of new pods first.
                     nullable: true
@@ -4530,13 +4439,13 @@ spec:
                         description: Promotes this image to all new pods immediately, even after a halted rollout.
                         maxLength: 512
                         nullable: true
-                        pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
+                        pattern: ^[A-Za-z0-9][\w.:/@-]*$
                         type: string
                       canary:
                         anyOf:
                         - enum:
                           - 1% to 100%
-                        - pattern: ^([1-9][0-9]?|100)%$
+                        - pattern: ^([1-9]\d?|100)%$
                         default: 10%
                         description: Percentage of new pods that get the new image first.
                         maxLength: 4
@@ -4552,7 +4461,7 @@ spec:
                         anyOf:
                         - enum:
                           - 1500ms, 5s, 1h30m...
-                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                         default: 10m
                         description: How long the first canary pod must run before all new pods get the image.
                         maxLength: 32
@@ -4560,36 +4469,32 @@ spec:
                     type: object
                   runAsUser:
                     description: User ID of the sidecar. Defaults to `65532`.
-                    maximum: 2147483647.0
-                    minimum: 1.0
+                    maximum: 2147483647
+                    minimum: 1
                     nullable: true
                     type: integer
                   startupProbe:
-                    description: Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600 failures.
+                    description: Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600 failures. See the policy reference.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the kubelet restarts the sidecar.
-                        maximum: 86400.0
-                        minimum: 1.0
+                        maximum: 86400
+                        minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the first probe.
-                        maximum: 3600.0
-                        minimum: 0.0
+                        maximum: 3600
+                        minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
-                        maximum: 3600.0
-                        minimum: 1.0
+                        maximum: 3600
+                        minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
-                        maximum: 3600.0
-                        minimum: 1.0
+                        maximum: 3600
+                        minimum: 1
                         nullable: true
                         type: integer
                     type: object
@@ -4602,12 +4507,12 @@ spec:
                           description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
-                          pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
+                          pattern: ^(/[-\w@%+=][-\w.@%+=]*)+$
                           type: string
                         name:
                           description: Name of the volume in the pod.
                           maxLength: 63
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         readOnly:
                           description: 'Mounts the volume read-only. Default: false.'
@@ -4620,7 +4525,7 @@ spec:
                       - message: 'name must not begin with sidecar-, which is reserved for the sidecar''s volumes: use a volume of the pod'
                         rule: '!self.name.startsWith(''sidecar-'')'
                       - message: mountPath must not be /etc/sidecar, /var/run/sidecar, /var/run/sidecar-secrets, /var/run/secrets, or a directory in or above them
-                        rule: '![''/etc/sidecar'', ''/var/run/sidecar'', ''/var/run/sidecar-secrets'', ''/var/run/secrets''].exists(own, self.mountPath == own || self.mountPath.startsWith(own + ''/'') || own.startsWith(self.mountPath + ''/''))'
+                        rule: '![''/etc/sidecar'',''/var/run/sidecar'',''/var/run/sidecar-secrets'',''/var/run/secrets''].exists(own,self.mountPath==own||self.mountPath.startsWith(own+''/'')||own.startsWith(self.mountPath+''/''))'
                     maxItems: 8
                     type: array
                     x-kubernetes-list-map-keys:
@@ -4639,25 +4544,25 @@ spec:
                     - enum:
                       - 512Ki, 10Mi, 1.5Gi...
                     - multipleOf: 1
-                      pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                      pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                     default: 64Mi
                     description: Size of the store, of which keys and values can use 80%.
                     maxLength: 24
-                    maximum: 999999999.0
-                    minimum: 0.0
+                    maximum: 999999999
+                    minimum: 0
                     nullable: true
                     x-kubernetes-int-or-string: true
                   name:
                     description: Name of the store, which all policies in the namespace that use this name share. Defaults to the policy's name.
                     maxLength: 55
                     nullable: true
-                    pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                    pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                     type: string
                   port:
                     default: 7070
                     description: Port of the store's HTTP API.
-                    maximum: 65535.0
-                    minimum: 1.0
+                    maximum: 65535
+                    minimum: 1
                     type: integer
                   redis:
                     description: Also serves the store to Redis clients, on loopback.
@@ -4666,16 +4571,16 @@ spec:
                       cacheDatabases:
                         description: Databases, from 0 to 15, whose oldest keys are evicted when the store is full.
                         items:
-                          maximum: 15.0
-                          minimum: 0.0
+                          maximum: 15
+                          minimum: 0
                           type: integer
                         maxItems: 16
                         type: array
                       port:
                         default: 6379
                         description: Port for Redis clients.
-                        maximum: 65535.0
-                        minimum: 1.0
+                        maximum: 65535
+                        minimum: 1
                         type: integer
                       waitForPeers:
                         default: true
@@ -4690,7 +4595,7 @@ spec:
                         anyOf:
                         - enum:
                           - 1500ms, 5s, 1h30m...
-                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                         default: 5m
                         description: Interval between snapshots.
                         maxLength: 32
@@ -4699,22 +4604,22 @@ spec:
                         description: Directory under one of `injection.volumeMounts`, with space for twice the data.
                         maxLength: 200
                         minLength: 2
-                        pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
+                        pattern: ^(/[-\w@%+=][-\w.@%+=]*)+$
                         type: string
                     required:
                     - mountPath
                     type: object
                     x-kubernetes-validations:
                     - message: interval must be at least 1s
-                      rule: duration(self.interval) >= duration('1s')
+                      rule: duration(self.interval)>=duration('1s')
                 type: object
                 x-kubernetes-validations:
                 - message: 'port must not be 15470 or 15471, which the sidecar uses itself: choose another'
-                  rule: '!(self.port in [15470, 15471])'
+                  rule: '!(self.port in[15470,15471])'
                 - message: maxSize must be 4Mi to 64Gi
-                  rule: quantity(string(self.maxSize)).compareTo(quantity('4Mi')) >= 0 && quantity(string(self.maxSize)).compareTo(quantity('64Gi')) <= 0
+                  rule: quantity(string(self.maxSize)).compareTo(quantity('4Mi'))>=0&&quantity(string(self.maxSize)).compareTo(quantity('64Gi'))<=0
                 - message: 'redis.port must not be kv.port or 15470 to 15473, which the sidecar uses itself: choose another'
-                  rule: '!has(self.redis) || !(self.redis.port in [self.port, 15470, 15471, 15472, 15473])'
+                  rule: '!has(self.redis)||!(self.redis.port in[self.port,15470,15471,15472,15473])'
               mesh:
                 allOf:
                 - anyOf:
@@ -4776,7 +4681,7 @@ spec:
                             anyOf:
                             - enum:
                               - ACCOUNT, NAMESPACE/ACCOUNT or NAMESPACE/*
-                            - pattern: ^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            - pattern: ^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*))$
                             maxLength: 317
                             type: string
                           maxItems: 64
@@ -4787,7 +4692,7 @@ spec:
                             anyOf:
                             - enum:
                               - 10.0.0.0/8, fd00::/8, 192.0.2.1...
-                            - pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                            - pattern: ^(((25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})(/(3[0-2]|[12]?\d))?|((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)(/(12[0-8]|1[01]\d|[1-9]?\d))?)$
                             maxLength: 43
                             type: string
                           maxItems: 64
@@ -4799,8 +4704,8 @@ spec:
                             - {}
                             - {}
                             maxLength: 15
-                            maximum: 65535.0
-                            minimum: 1.0
+                            maximum: 65535
+                            minimum: 1
                             pattern: ^[-a-z0-9]*[a-z][-a-z0-9]*$
                             x-kubernetes-int-or-string: true
                           maxItems: 64
@@ -4856,12 +4761,12 @@ spec:
                                     description: The method, such as `Charge`. Defaults to all methods.
                                     maxLength: 256
                                     nullable: true
-                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    pattern: ^[A-Za-z_][\w.]*$
                                     type: string
                                   service:
                                     description: The service with its package, such as `pay.Pay`.
                                     maxLength: 256
-                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    pattern: ^[A-Za-z_][\w.]*$
                                     type: string
                                 required:
                                 - service
@@ -4900,13 +4805,13 @@ spec:
                                 type: object
                                 x-kubernetes-validations:
                                 - message: value must be a path that begins with /
-                                  rule: (has(self.type) && self.type == 'RegularExpression') || !has(self.value) || self.value.startsWith('/')
+                                  rule: (has(self.type)&&self.type=='RegularExpression')||!has(self.value)||self.value.startsWith('/')
                                 - message: value must be a regular expression in RE2 syntax
-                                  rule: '!has(self.type) || self.type != ''RegularExpression'' || !has(self.value) || (''''.matches(self.value) ? true : true)'
+                                  rule: '!has(self.type)||self.type!=''RegularExpression''||!has(self.value)||(''''.matches(self.value)?true:true)'
                             type: object
                             x-kubernetes-validations:
                             - message: a method, a grpcMethod or a path is required, and a path needs a value
-                              rule: 'has(self.path) ? has(self.path.value) : has(self.method) || has(self.grpcMethod)'
+                              rule: has(self.path)?has(self.path.value):has(self.method)||has(self.grpcMethod)
                           maxItems: 32
                           minItems: 1
                           nullable: true
@@ -4915,7 +4820,7 @@ spec:
                           description: Names of the ServiceAccounts whose pods are called, or `*` for all of them.
                           items:
                             maxLength: 253
-                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            pattern: ^([a-z0-9]+(-+[a-z0-9]+)*/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
                           minItems: 1
@@ -4926,7 +4831,7 @@ spec:
                       x-kubernetes-validations:
                       - fieldPath: .from
                         message: 'from or networks is required: write from: [] to admit nobody'
-                        rule: has(self.from) || has(self.networks)
+                        rule: has(self.from)||has(self.networks)
                     maxItems: 128
                     nullable: true
                     type: array
@@ -4943,7 +4848,7 @@ spec:
                       anyOf:
                       - enum:
                         - NAME or NAMESPACE/NAME
-                      - pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      - pattern: ^([a-z0-9]+(-+[a-z0-9]+)*/)?[a-z0-9]+(-+[a-z0-9]+)*$
                       maxLength: 127
                       type: string
                     maxItems: 256
@@ -4960,7 +4865,7 @@ spec:
                     description: Other namespaces whose Services Strict mode never calls in plaintext, and the hosts file captures.
                     items:
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     maxItems: 32
                     type: array
@@ -4982,8 +4887,8 @@ spec:
                         ports:
                           description: Container ports to open.
                           items:
-                            maximum: 65535.0
-                            minimum: 1.0
+                            maximum: 65535
+                            minimum: 1
                             type: integer
                           maxItems: 64
                           minItems: 1
@@ -4992,7 +4897,7 @@ spec:
                           description: Names of the ServiceAccounts in this namespace whose pods open the ports. Defaults to all accounts.
                           items:
                             maxLength: 253
-                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            pattern: ^([a-z0-9]+(-+[a-z0-9]+)*/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
                           nullable: true
@@ -5008,7 +4913,7 @@ spec:
                       anyOf:
                       - enum:
                         - 10.0.0.0/8, fd00::/8, 192.0.2.1...
-                      - pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                      - pattern: ^(((25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})(/(3[0-2]|[12]?\d))?|((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)(/(12[0-8]|1[01]\d|[1-9]?\d))?)$
                       maxLength: 43
                       type: string
                     maxItems: 64
@@ -5017,8 +4922,8 @@ spec:
                   skipPorts:
                     description: TCP ports that bypass the sidecar in both directions, with no encryption and no access rules.
                     items:
-                      maximum: 65535.0
-                      minimum: 1.0
+                      maximum: 65535
+                      minimum: 1
                       type: integer
                     maxItems: 64
                     type: array
@@ -5029,17 +4934,14 @@ spec:
                 description: Selects the namespaces that this policy applies to. Defaults to all namespaces.
                 properties:
                   matchExpressions:
-                    description: matchExpressions is a list of label selector requirements.
+                    description: matchExpressions is a list of label selector requirements. See the policy reference.
                     items:
                       properties:
                         key:
-                          description: key is the label key that the selector applies to.
                           type: string
                         operator:
-                          description: operator represents a key's relationship to a set of values.
                           type: string
                         values:
-                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -5059,17 +4961,14 @@ spec:
                 description: Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace.
                 properties:
                   matchExpressions:
-                    description: matchExpressions is a list of label selector requirements.
+                    description: matchExpressions is a list of label selector requirements. See the policy reference.
                     items:
                       properties:
                         key:
-                          description: key is the label key that the selector applies to.
                           type: string
                         operator:
-                          description: operator represents a key's relationship to a set of values.
                           type: string
                         values:
-                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -5088,8 +4987,8 @@ spec:
                 default: 0
                 description: If several policies select a pod, the highest priority wins. Ties go to the oldest policy, then to the first by name.
                 format: int32
-                maximum: 1000000.0
-                minimum: -1000000.0
+                maximum: 1000000
+                minimum: -1000000
                 type: integer
               s3:
                 allOf:
@@ -5131,12 +5030,12 @@ spec:
                         default: ca.crt
                         description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
-                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        pattern: ^[-\w][-.\w]*$
                         type: string
                       name:
                         description: Name of the Secret.
                         maxLength: 253
-                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                     required:
                     - name
@@ -5156,38 +5055,33 @@ spec:
                     nullable: true
                     properties:
                       group:
-                        description: Pools the disks of the pods that have the same cache name and ServiceAccount.
+                        description: Pools the disks of the pods that have the same cache name and ServiceAccount. See the policy reference.
                         nullable: true
                         properties:
                           members:
-                            description: Makes the pods readers of another policy's group, which outlives them.
                             nullable: true
                             properties:
                               account:
-                                description: The ServiceAccount that a member must have. Defaults to the one in the same namespace whose name is `policy`.
                                 maxLength: 317
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 type: string
                               policy:
-                                description: The members' `cache.name`, which defaults to the name of their SidecarPolicy in the same namespace.
                                 maxLength: 253
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                 type: string
                             required:
                             - policy
                             type: object
                           port:
-                            description: Port on the pod's IP for the other members. Defaults to 15474, plus one for each earlier listener that has a group.
-                            maximum: 65535.0
-                            minimum: 1.0
+                            maximum: 65535
+                            minimum: 1
                             nullable: true
                             type: integer
                           readers:
-                            description: ServiceAccounts besides the members' own that may read through the group.
                             items:
                               maxLength: 317
-                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                               type: string
                             maxItems: 64
                             type: array
@@ -5217,12 +5111,12 @@ spec:
                             - enum:
                               - 512Ki, 10Mi, 1.5Gi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                             default: 1Gi
                             description: Maximum disk space, at least 1Mi.
                             maxLength: 24
-                            maximum: 999999999.0
-                            minimum: 0.0
+                            maximum: 999999999
+                            minimum: 0
                             nullable: true
                             x-kubernetes-int-or-string: true
                           directory:
@@ -5236,19 +5130,19 @@ spec:
                         description: Reads through the permanent members that have this name for their cache and their ServiceAccount.
                         maxLength: 63
                         nullable: true
-                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                       name:
                         description: Name of the cache's group, and of its data on disk. Defaults to `kv.name`, or else the policy's name.
                         maxLength: 55
                         nullable: true
-                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                       revalidateAfter:
                         anyOf:
                         - enum:
                           - 1500ms, 5s, 1h30m...
-                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                         description: Time for which a role that the store has allowed to read an object gets hits without another request. Defaults to the time that `members` have, or else `0s`.
                         maxLength: 32
                         nullable: true
@@ -5256,7 +5150,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: members cannot be used with name, local or group, which belong in the members' policy
-                      rule: '!has(self.members) || !(has(self.name) || has(self.local) || has(self.group))'
+                      rule: '!has(self.members)||!(has(self.name)||has(self.local)||has(self.group))'
                   credentialsSecret:
                     description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the pod's role, from IRSA, EKS Pod Identity or `awsCredentials`.
                     nullable: true
@@ -5264,7 +5158,7 @@ spec:
                       name:
                         description: Name of the Secret.
                         maxLength: 253
-                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                     required:
                     - name
@@ -5273,7 +5167,7 @@ spec:
                     anyOf:
                     - enum:
                       - http(s)://HOST[:PORT][/PATH]
-                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                     description: URL of another store, such as `http://minio:9000`. Defaults to AWS's endpoint for `region`.
                     maxLength: 2048
                     nullable: true
@@ -5281,16 +5175,16 @@ spec:
                   region:
                     description: Region of the buckets, such as `eu-central-1`.
                     maxLength: 63
-                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                     type: string
                 required:
                 - region
                 type: object
                 x-kubernetes-validations:
                 - message: 'endpoint must not have a path: clients name the bucket'
-                  rule: '!has(self.endpoint) || self.endpoint.matches(''://[^/]+/?$'')'
+                  rule: '!has(self.endpoint)||self.endpoint.matches(''://[^/]+/?$'')'
                 - message: caSecret needs an https endpoint
-                  rule: '!has(self.caSecret) || !has(self.endpoint) || self.endpoint.startsWith(''https:'')'
+                  rule: '!has(self.caSecret)||!has(self.endpoint)||self.endpoint.startsWith(''https:'')'
               tcp:
                 description: TCP listeners that the sidecar opens for the application. Each connection is proxied unchanged to one backend.
                 items:
@@ -5329,15 +5223,15 @@ spec:
                           type: string
                         sampleOneIn:
                           description: 'Logs one in this many connections or sessions, chosen at random. Default: 1.'
-                          maximum: 1000000.0
-                          minimum: 1.0
+                          maximum: 1000000
+                          minimum: 1
                           type: integer
                       type: object
                     address:
                       anyOf:
                       - enum:
                         - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
+                      - pattern: ^((22[0-3]|2[01]\d|1\d{2}|[1-9]\d?)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3}|0\.0\.0\.0|::|::1|unix:/[-\w./@%+=]*[-\w.@%+=])$
                       description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       type: string
@@ -5346,27 +5240,27 @@ spec:
                       properties:
                         maxConnections:
                           description: Maximum connections per backend. Defaults to unlimited.
-                          maximum: 1000000.0
-                          minimum: 1.0
+                          maximum: 1000000
+                          minimum: 1
                           nullable: true
                           type: integer
                         maxQueued:
                           description: 'Maximum queued clients. Default: 1024.'
-                          maximum: 65536.0
-                          minimum: 0.0
+                          maximum: 65536
+                          minimum: 0
                           type: integer
                         queueTimeout:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Time in the queue after which a client is disconnected. Default: 5s.'
                           maxLength: 32
                           type: string
                       type: object
                       x-kubernetes-validations:
                       - message: queueTimeout must be longer than zero
-                        rule: '(has(self.queueTimeout) ? self.queueTimeout : ''5s'').matches(''[1-9]'')'
+                        rule: (has(self.queueTimeout)?self.queueTimeout:'5s').matches('[1-9]')
                     backendTls:
                       allOf:
                       - anyOf:
@@ -5397,12 +5291,12 @@ spec:
                             key:
                               description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -5414,7 +5308,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -5430,16 +5324,15 @@ spec:
                                 properties:
                                   accounts:
                                     not: {}
-                          description: Mutual TLS with operator-issued identities.
+                          description: Mutual TLS with operator-issued identities. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                               items:
                                 anyOf:
                                 - enum:
                                   - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 maxLength: 317
                                 type: string
                               maxItems: 64
@@ -5466,7 +5359,7 @@ spec:
                           description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                           maxLength: 253
                           nullable: true
-                          pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                          pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                           type: string
                         startTls:
                           description: Negotiates TLS within the backends' protocol.
@@ -5478,11 +5371,11 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                        rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                        rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                       - message: minVersion must not be newer than maxVersion
-                        rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                        rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                       - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                        rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                        rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                     backends:
                       description: Backend sources, balanced as one set. Defaults to the captured Service or host, if any.
                       items:
@@ -5493,21 +5386,21 @@ spec:
                               maxLength: 80
                               not:
                                 not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                  pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                               type: string
                               x-kubernetes-validations:
                               - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
-                                rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                               - message: IPv4 octets must be 0 to 255
-                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                               - message: a port must be a number from 1 to 65535
-                                rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                               - message: 'an address must not have more than one range: list several addresses instead'
                                 rule: '!self.matches(''\\{.*\\{'')'
                               - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
-                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                               - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                             maxItems: 16
                             minItems: 1
                             nullable: true
@@ -5526,14 +5419,14 @@ spec:
                                 anyOf:
                                 - enum:
                                   - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
                               port:
                                 description: Port to use with each address.
-                                maximum: 65535.0
-                                minimum: 1.0
+                                maximum: 65535
+                                minimum: 1
                                 type: integer
                               record:
                                 description: Record type. Defaults to `Addresses`.
@@ -5545,7 +5438,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
@@ -5555,7 +5448,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: 'port is required for address records, and must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                              rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                           service:
                             description: The endpoints of a Kubernetes Service.
                             nullable: true
@@ -5564,7 +5457,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 description: Name of the Service, such as `api`, without its namespace or domain.
                                 maxLength: 63
                                 type: string
@@ -5572,7 +5465,7 @@ spec:
                                 description: Namespace of the Service. Defaults to the policy's namespace.
                                 maxLength: 63
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               port:
                                 anyOf:
@@ -5580,10 +5473,10 @@ spec:
                                 - {}
                                 description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                 maxLength: 63
-                                maximum: 65535.0
-                                minimum: 1.0
+                                maximum: 65535
+                                minimum: 1
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 x-kubernetes-int-or-string: true
                             required:
                             - name
@@ -5591,13 +5484,13 @@ spec:
                             type: object
                           weight:
                             description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
-                            maximum: 1000.0
-                            minimum: 0.0
+                            maximum: 1000
+                            minimum: 0
                             type: integer
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                          rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                       maxItems: 16
                       type: array
                     balance:
@@ -5611,8 +5504,8 @@ spec:
                       type: string
                     connectTries:
                       description: 'Number of backends to try before disconnecting the client. Default: 3.'
-                      maximum: 100.0
-                      minimum: 1.0
+                      maximum: 100
+                      minimum: 1
                       type: integer
                     health:
                       allOf:
@@ -5632,8 +5525,8 @@ spec:
                           type: boolean
                         healthyThreshold:
                           description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
-                          maximum: 100.0
-                          minimum: 1.0
+                          maximum: 100
+                          minimum: 1
                           type: integer
                         http:
                           description: Sends an HTTP GET, often to another port.
@@ -5646,22 +5539,22 @@ spec:
                                 - enum:
                                   - 404, 200-299...
                                 - multipleOf: 1
-                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                  pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                                 maxLength: 7
-                                maximum: 599.0
-                                minimum: 100.0
+                                maximum: 599
+                                minimum: 100
                                 x-kubernetes-int-or-string: true
                               maxItems: 16
                               minItems: 1
                               type: array
                               x-kubernetes-validations:
                               - message: a range must be ascending, with the smaller code first, as in 200-299
-                                rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                                rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                             host:
                               anyOf:
                               - enum:
                                 - HOST or HOST:PORT
-                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                               description: Host header. Defaults to the backend's address.
                               maxLength: 259
                               nullable: true
@@ -5681,14 +5574,14 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between checks of a backend. Default: 5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
                           description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
-                          maximum: 100.0
-                          minimum: 0.0
+                          maximum: 100
+                          minimum: 0
                           type: integer
                         mysql:
                           description: Logs in to a MySQL or MariaDB server.
@@ -5705,8 +5598,8 @@ spec:
                           type: boolean
                         port:
                           description: Port to send checks to. Defaults to the backend's port.
-                          maximum: 65535.0
-                          minimum: 1.0
+                          maximum: 65535
+                          minimum: 1
                           nullable: true
                           type: integer
                         postgres:
@@ -5726,12 +5619,12 @@ spec:
                                 key:
                                   description: 'Key in the Secret that holds the password. Default: password.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -5761,12 +5654,12 @@ spec:
                                 key:
                                   description: 'Key in the Secret that holds the password. Default: password.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -5788,59 +5681,52 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: user needs passwordSecret
-                            rule: '!has(self.user) || has(self.passwordSecret)'
+                            rule: '!has(self.user)||has(self.passwordSecret)'
                         timeout:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
-                          description: TLS settings for the check, overriding backendTls.
+                          description: TLS settings for the check, overriding backendTls. See the policy reference.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             identity:
-                              description: Mutual TLS with operator-issued identities.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                                   items:
                                     anyOf:
                                     - enum:
                                       - NAMESPACE/ACCOUNT
-                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                     maxLength: 317
                                     type: string
                                   maxItems: 64
@@ -5849,34 +5735,30 @@ spec:
                                   type: array
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                               maxLength: 253
                               nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                               type: string
                           type: object
                           x-kubernetes-validations:
                           - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                            rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                           - message: minVersion must not be newer than maxVersion
-                            rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                            rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                            rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                            rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                         udp:
                           description: Sends a datagram and waits for a reply.
                           nullable: true
@@ -5908,24 +5790,24 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: exactly one of send and sendHex is required
-                            rule: has(self.send) != has(self.sendHex)
+                            rule: has(self.send)!=has(self.sendHex)
                           - message: 'expect and expectHex cannot both be set: remove one of them'
-                            rule: '!has(self.expect) || !has(self.expectHex)'
+                            rule: '!has(self.expect)||!has(self.expectHex)'
                         unhealthyThreshold:
                           description: 'Number of consecutive failed checks that mark a backend down. Default: 1.'
-                          maximum: 100.0
-                          minimum: 1.0
+                          maximum: 100
+                          minimum: 1
                           type: integer
                       type: object
                       x-kubernetes-validations:
                       - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'') && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                        rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: 'only one of http, postgres, mysql, redis and udp is allowed: remove the others'
-                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1 : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1 : 0) + (has(self.udp) ? 1 : 0) <= 1'
+                        rule: (has(self.http)?1:0)+(has(self.postgres)?1:0)+(has(self.mysql)?1:0)+(has(self.redis)?1:0)+(has(self.udp)?1:0)<=1
                       - message: 'a udp check cannot use TLS: remove tls, or use an http check'
-                        rule: '!has(self.tls) || !has(self.udp)'
+                        rule: '!has(self.tls)||!has(self.udp)'
                       - message: 'checks take their identity from backendTls: remove tls.identity'
-                        rule: '!has(self.tls) || !has(self.tls.identity)'
+                        rule: '!has(self.tls)||!has(self.tls.identity)'
                     hostnames:
                       description: Intercepts traffic to an external host such as `db.example.com` on `port`.
                       items:
@@ -5941,9 +5823,9 @@ spec:
                       x-kubernetes-list-type: set
                       x-kubernetes-validations:
                       - message: 'localhost is the pod itself and cannot be captured: use another name'
-                        rule: '!(''localhost'' in self)'
+                        rule: '!(''localhost''in self)'
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
+                        rule: self.all(name,name.matches('[a-z-]'))
                     keepAlive:
                       description: 'TCP keepalive: detects dead peers on idle connections.'
                       properties:
@@ -5951,7 +5833,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Idle time before the first probe. Default: 30s.'
                           maxLength: 32
                           type: string
@@ -5959,23 +5841,23 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between unanswered probes. Default: 5s.'
                           maxLength: 32
                           type: string
                         probes:
                           description: 'Number of unanswered probes that close the connection. Default: 3.'
-                          maximum: 100.0
-                          minimum: 1.0
+                          maximum: 100
+                          minimum: 1
                           type: integer
                       type: object
                       x-kubernetes-validations:
                       - message: after and interval must be longer than zero
-                        rule: '(has(self.after) ? self.after : ''30s'').matches(''[1-9]'') && (has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')'
+                        rule: (has(self.after)?self.after:'30s').matches('[1-9]')&&(has(self.interval)?self.interval:'5s').matches('[1-9]')
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     onBackendDown:
                       description: 'How to handle open connections to a backend that is marked down. Default: Keep.'
@@ -5990,41 +5872,41 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
                         consecutiveErrors:
                           description: 'Number of consecutive failures that eject a backend. Default: 5.'
-                          maximum: 1000.0
-                          minimum: 0.0
+                          maximum: 1000
+                          minimum: 0
                           type: integer
                         maxEjectedPercent:
                           description: 'Maximum percentage of a site''s usable backends that can be ejected, rounded down. Default: 50.'
-                          maximum: 100.0
-                          minimum: 0.0
+                          maximum: 100
+                          minimum: 0
                           type: integer
                         maxEjectionTime:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Maximum duration of an ejection. Default: 5m.'
                           maxLength: 32
                           type: string
                       type: object
                       x-kubernetes-validations:
                       - message: baseEjectionTime must be longer than zero and at most maxEjectionTime
-                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime) ? self.maxEjectionTime : ''5m''))'
+                        rule: (has(self.baseEjectionTime)?self.baseEjectionTime:'30s').matches('[1-9]')&&duration((has(self.baseEjectionTime)?self.baseEjectionTime:'30s'))<=duration((has(self.maxEjectionTime)?self.maxEjectionTime:'5m'))
                     port:
                       description: Port to listen on.
-                      maximum: 65535.0
-                      minimum: 1.0
+                      maximum: 65535
+                      minimum: 1
                       nullable: true
                       type: integer
                       x-kubernetes-validations:
                       - message: 'port must not be 15470, where the sidecar serves /live, /ready and /metrics: choose another'
-                        rule: self != 15470
+                        rule: self!=15470
                     protocol:
                       description: Application protocol to inspect.
                       enum:
@@ -6053,21 +5935,21 @@ spec:
                       properties:
                         connectionsPerSecond:
                           description: 'Maximum connections that each sidecar closes per second. Default: 1.'
-                          maximum: 1000.0
-                          minimum: 1.0
+                          maximum: 1000
+                          minimum: 1
                           type: integer
                         quiet:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Minimum idle time before rebalancing closes a connection. Default: 5s.'
                           maxLength: 32
                           type: string
                       type: object
                       x-kubernetes-validations:
                       - message: quiet must be longer than zero
-                        rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
+                        rule: (has(self.quiet)?self.quiet:'5s').matches('[1-9]')
                     routes:
                       description: Routes connections by TLS server name (SNI), without terminating TLS.
                       items:
@@ -6082,21 +5964,21 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -6115,14 +5997,14 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
                                       description: Port to use with each address.
-                                      maximum: 65535.0
-                                      minimum: 1.0
+                                      maximum: 65535
+                                      minimum: 1
                                       type: integer
                                     record:
                                       description: Record type. Defaults to `Addresses`.
@@ -6134,7 +6016,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
@@ -6144,35 +6026,32 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
+                                  description: The endpoints of a Kubernetes Service. See the policy reference.
                                   nullable: true
                                   properties:
                                     name:
                                       anyOf:
                                       - enum:
                                         - NAME alone, with the namespace in its own field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      description: Name of the Service, such as `api`, without its namespace or domain.
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       maxLength: 63
                                       type: string
                                     namespace:
-                                      description: Namespace of the Service. Defaults to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                       maxLength: 63
-                                      maximum: 65535.0
-                                      minimum: 1.0
+                                      maximum: 65535
+                                      minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -6180,24 +6059,24 @@ spec:
                                   type: object
                                 weight:
                                   description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
-                                  maximum: 1000.0
-                                  minimum: 0.0
+                                  maximum: 1000
+                                  minimum: 0
                                   type: integer
                               type: object
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 4
                             minItems: 1
                             type: array
                           name:
                             description: Name of the route in logs and metrics.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                             x-kubernetes-validations:
                             - message: '"all" is reserved for connections without a route: choose another name'
-                              rule: self != 'all'
+                              rule: self!='all'
                           serverNames:
                             description: Server names to match, such as `a.example.com`, or `*.example.com` for all subdomains.
                             items:
@@ -6227,7 +6106,7 @@ spec:
                           anyOf:
                           - enum:
                             - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           description: Name of the Service, such as `api`, without its namespace or domain.
                           maxLength: 63
                           type: string
@@ -6235,7 +6114,7 @@ spec:
                           description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         port:
                           anyOf:
@@ -6243,10 +6122,10 @@ spec:
                           - {}
                           description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                           maxLength: 63
-                          maximum: 65535.0
-                          minimum: 1.0
+                          maximum: 65535
+                          minimum: 1
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           x-kubernetes-int-or-string: true
                       required:
                       - name
@@ -6266,21 +6145,21 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -6299,14 +6178,14 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
                                     port:
                                       description: Port to use with each address.
-                                      maximum: 65535.0
-                                      minimum: 1.0
+                                      maximum: 65535
+                                      minimum: 1
                                       type: integer
                                     record:
                                       description: Record type. Defaults to `Addresses`.
@@ -6318,7 +6197,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                       maxLength: 32
                                       nullable: true
@@ -6328,7 +6207,7 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   description: The endpoints of a Kubernetes Service.
                                   nullable: true
@@ -6337,7 +6216,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - NAME alone, with the namespace in its own field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       description: Name of the Service, such as `api`, without its namespace or domain.
                                       maxLength: 63
                                       type: string
@@ -6345,7 +6224,7 @@ spec:
                                       description: Namespace of the Service. Defaults to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
@@ -6353,10 +6232,10 @@ spec:
                                       - {}
                                       description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                       maxLength: 63
-                                      maximum: 65535.0
-                                      minimum: 1.0
+                                      maximum: 65535
+                                      minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -6364,24 +6243,24 @@ spec:
                                   type: object
                                 weight:
                                   description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
-                                  maximum: 1000.0
-                                  minimum: 0.0
+                                  maximum: 1000
+                                  minimum: 0
                                   type: integer
                               type: object
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 4
                             minItems: 1
                             type: array
                           name:
                             description: Name of the site in logs and metrics.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                             x-kubernetes-validations:
                             - message: '"all" is reserved for listeners without sites: choose another name'
-                              rule: self != 'all'
+                              rule: self!='all'
                         required:
                         - backends
                         - name
@@ -6396,7 +6275,7 @@ spec:
                       anyOf:
                       - enum:
                         - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                       description: Time over which a new or recovered backend ramps up from 10% to its full share of new connections.
                       maxLength: 32
                       nullable: true
@@ -6408,7 +6287,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for connecting to a backend, including TLS. Default: 5s.'
                           maxLength: 32
                           type: string
@@ -6416,7 +6295,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Closes a connection with no traffic in either direction for this long. Default: 1h.'
                           maxLength: 32
                           type: string
@@ -6424,7 +6303,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long because the peer is dead or not reading.
                           maxLength: 32
                           nullable: true
@@ -6432,7 +6311,7 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: connect and user must be longer than zero
-                        rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'') && (!has(self.user) || self.user.matches(''[1-9]''))'
+                        rule: (has(self.connect)?self.connect:'5s').matches('[1-9]')&&(!has(self.user)||self.user.matches('[1-9]'))
                     tls:
                       allOf:
                       - anyOf:
@@ -6463,7 +6342,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -6484,12 +6363,12 @@ spec:
                                 key:
                                   description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -6498,16 +6377,15 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: Uses the sidecar's operator-issued identity as the certificate.
+                          description: Uses the sidecar's operator-issued identity as the certificate. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 anyOf:
                                 - enum:
                                   - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 maxLength: 317
                                 type: string
                               maxItems: 64
@@ -6536,7 +6414,7 @@ spec:
                               description: Host names and IP addresses to include in the certificate.
                               items:
                                 maxLength: 253
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 type: string
                               maxItems: 16
                               minItems: 1
@@ -6554,9 +6432,9 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: exactly one of certificateSecret, selfSigned and identity is required
-                        rule: '[has(self.certificateSecret), has(self.selfSigned), has(self.identity)].exists_one(set, set)'
+                        rule: '[has(self.certificateSecret),has(self.selfSigned),has(self.identity)].exists_one(set,set)'
                       - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
-                        rule: '!has(self.identity) || !has(self.clientCa)'
+                        rule: '!has(self.identity)||!has(self.clientCa)'
                     trafficDistribution:
                       description: 'Whether to prefer backends in the pod''s zone. Default: Auto.'
                       enum:
@@ -6569,27 +6447,27 @@ spec:
                   type: object
                   x-kubernetes-validations:
                   - message: port is required, unless address is a Unix socket, which has none
-                    rule: 'has(self.service) || has(self.port) != (has(self.address) ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
+                    rule: has(self.service)||has(self.port)!=(has(self.address)?self.address:'127.0.0.1').startsWith('unix:')
                   - message: 'address cannot be set with service or hostnames, because it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address) ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                    rule: '!(has(self.service)||has(self.hostnames))||(has(self.address)?self.address:''127.0.0.1'')==''127.0.0.1'''
                   - message: 'a listener with service uses that Service''s names and port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                    rule: '!has(self.service)||!(has(self.hostnames)||has(self.port))'
                   - message: 'plainText needs startTls: set it too, or remove plainText'
-                    rule: '!has(self.tls) || !has(self.tls.plainText) || self.tls.plainText == ''Refuse'' || has(self.tls.startTls)'
+                    rule: '!has(self.tls)||!has(self.tls.plainText)||self.tls.plainText==''Refuse''||has(self.tls.startTls)'
                   - message: 'rebalance cannot be used with balance: SourceHash, which pins each client to a backend'
-                    rule: '!has(self.rebalance) || (has(self.balance) ? self.balance : ''LeastConnections'') != ''SourceHash'''
+                    rule: '!has(self.rebalance)||(has(self.balance)?self.balance:''LeastConnections'')!=''SourceHash'''
                   - message: 'a server name must not be in two routes: keep it in one of them'
-                    rule: '!has(self.routes) || self.routes.all(r, r.serverNames.all(n, self.routes.exists_one(q, n in q.serverNames)))'
+                    rule: '!has(self.routes)||self.routes.all(r,r.serverNames.all(n,self.routes.exists_one(q,n in q.serverNames)))'
                   - message: 'health.udp is only for udp listeners: use http, postgres, mysql or redis, or a connect check'
-                    rule: '!(has(self.health) && has(self.health.udp))'
+                    rule: '!(has(self.health)&&has(self.health.udp))'
                   - message: 'backends cannot be used with sites: move the backends into a site'
-                    rule: '!has(self.sites) || !(!has(self.backends) || has(self.backends)) || size((has(self.backends) ? self.backends : [])) == 0'
+                    rule: '!has(self.sites)||!(!has(self.backends)||has(self.backends))||size((has(self.backends)?self.backends:[]))==0'
                   - message: sites, backends or routes are required
-                    rule: 'has(self.routes) || has(self.sites) || has(self.service) || has(self.hostnames) || size((has(self.backends) ? self.backends : [])) > 0'
+                    rule: has(self.routes)||has(self.sites)||has(self.service)||has(self.hostnames)||size((has(self.backends)?self.backends:[]))>0
                   - message: backendTls.identity.accounts is required for backends given by addresses or dns
-                    rule: '!has(self.backendTls) || !has(self.backendTls.identity) || has(self.backendTls.identity.accounts) || (has(self.sites) ? self.sites.all(s, s.backends.all(b, has(b.service))) : (has(self.backends) ? self.backends : []).all(b, has(b.service)))'
+                    rule: '!has(self.backendTls)||!has(self.backendTls.identity)||has(self.backendTls.identity.accounts)||(has(self.sites)?self.sites.all(s,s.backends.all(b,has(b.service))):(has(self.backends)?self.backends:[]).all(b,has(b.service)))'
                   - message: 'routes cannot be used with tls, backendTls, protocol or rebalance: remove these, or routes'
-                    rule: '!has(self.routes) || !(has(self.tls) || has(self.backendTls) || has(self.protocol) || has(self.rebalance))'
+                    rule: '!has(self.routes)||!(has(self.tls)||has(self.backendTls)||has(self.protocol)||has(self.rebalance))'
                 maxItems: 16
                 type: array
                 x-kubernetes-list-map-keys:
@@ -6597,9 +6475,9 @@ spec:
                 x-kubernetes-list-type: map
                 x-kubernetes-validations:
                 - message: 'two listeners must not have the same address and port: change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b, !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port) ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address) ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address) ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address) ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address : ''127.0.0.1''))))'
+                  rule: self.all(a,has(a.service)||has(a.hostnames)||self.exists_one(b,!has(b.service)&&!has(b.hostnames)&&(has(a.port)&&has(b.port)?a.port==b.port&&((has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1')||(has(a.address)?a.address:'127.0.0.1')in['0.0.0.0','::']||(has(b.address)?b.address:'127.0.0.1')in['0.0.0.0','::']):(has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1'))))
                 - message: 'two listeners must not capture the same name and port: remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service) && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b, has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+                  rule: self.all(a,(!has(a.service)||self.exists_one(b,has(b.service)&&a.service==b.service))&&(!has(a.hostnames)||self.exists_one(b,has(b.hostnames)&&a.port==b.port&&a.hostnames==b.hostnames)))
               udp:
                 description: UDP listeners that the sidecar opens for the application. Each client's datagrams are proxied to one backend.
                 items:
@@ -6619,15 +6497,15 @@ spec:
                           type: string
                         sampleOneIn:
                           description: 'Logs one in this many connections or sessions, chosen at random. Default: 1.'
-                          maximum: 1000000.0
-                          minimum: 1.0
+                          maximum: 1000000
+                          minimum: 1
                           type: integer
                       type: object
                     address:
                       anyOf:
                       - enum:
                         - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
+                      - pattern: ^((22[0-3]|2[01]\d|1\d{2}|[1-9]\d?)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3}|0\.0\.0\.0|::|::1)$
                       description: 'IP address to listen on. Default: 127.0.0.1.'
                       maxLength: 15
                       type: string
@@ -6641,31 +6519,30 @@ spec:
                               maxLength: 80
                               not:
                                 not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                  pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                               type: string
                               x-kubernetes-validations:
                               - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
-                                rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                               - message: IPv4 octets must be 0 to 255
-                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                               - message: a port must be a number from 1 to 65535
-                                rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                               - message: 'an address must not have more than one range: list several addresses instead'
                                 rule: '!self.matches(''\\{.*\\{'')'
                               - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
-                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                               - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                             maxItems: 16
                             minItems: 1
                             nullable: true
                             type: array
                           dns:
-                            description: The addresses of a DNS name, re-resolved when its TTL expires.
+                            description: The addresses of a DNS name, re-resolved when its TTL expires. See the policy reference.
                             nullable: true
                             properties:
                               groupBy:
-                                description: How addresses are grouped into backends. Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -6674,17 +6551,14 @@ spec:
                                 anyOf:
                                 - enum:
                                   - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                description: DNS name to resolve.
+                                - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 maxLength: 253
                                 type: string
                               port:
-                                description: Port to use with each address.
-                                maximum: 65535.0
-                                minimum: 1.0
+                                maximum: 65535
+                                minimum: 1
                                 type: integer
                               record:
-                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -6693,8 +6567,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -6703,7 +6576,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: 'port is required for address records, and must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                              rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                           service:
                             description: The endpoints of a Kubernetes Service.
                             nullable: true
@@ -6712,7 +6585,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 description: Name of the Service, such as `api`, without its namespace or domain.
                                 maxLength: 63
                                 type: string
@@ -6720,7 +6593,7 @@ spec:
                                 description: Namespace of the Service. Defaults to the policy's namespace.
                                 maxLength: 63
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               port:
                                 anyOf:
@@ -6728,10 +6601,10 @@ spec:
                                 - {}
                                 description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                                 maxLength: 63
-                                maximum: 65535.0
-                                minimum: 1.0
+                                maximum: 65535
+                                minimum: 1
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 x-kubernetes-int-or-string: true
                             required:
                             - name
@@ -6739,13 +6612,13 @@ spec:
                             type: object
                           weight:
                             description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
-                            maximum: 1000.0
-                            minimum: 0.0
+                            maximum: 1000
+                            minimum: 0
                             type: integer
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                          rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                       maxItems: 16
                       minItems: 1
                       type: array
@@ -6777,8 +6650,8 @@ spec:
                           type: boolean
                         healthyThreshold:
                           description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
-                          maximum: 100.0
-                          minimum: 1.0
+                          maximum: 100
+                          minimum: 1
                           type: integer
                         http:
                           description: Sends an HTTP GET, often to another port. See the policy reference.
@@ -6790,22 +6663,22 @@ spec:
                                 - enum:
                                   - 404, 200-299...
                                 - multipleOf: 1
-                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                  pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                                 maxLength: 7
-                                maximum: 599.0
-                                minimum: 100.0
+                                maximum: 599
+                                minimum: 100
                                 x-kubernetes-int-or-string: true
                               maxItems: 16
                               minItems: 1
                               type: array
                               x-kubernetes-validations:
                               - message: a range must be ascending, with the smaller code first, as in 200-299
-                                rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                                rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                             host:
                               anyOf:
                               - enum:
                                 - HOST or HOST:PORT
-                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                               maxLength: 259
                               nullable: true
                               type: string
@@ -6823,14 +6696,14 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between checks of a backend. Default: 5s.'
                           maxLength: 32
                           type: string
                         jitterPercent:
                           description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
-                          maximum: 100.0
-                          minimum: 0.0
+                          maximum: 100
+                          minimum: 0
                           type: integer
                         mysql:
                           description: Logs in to a MySQL or MariaDB server. See the policy reference.
@@ -6846,8 +6719,8 @@ spec:
                           type: boolean
                         port:
                           description: Port to send checks to. Defaults to the backend's port.
-                          maximum: 65535.0
-                          minimum: 1.0
+                          maximum: 65535
+                          minimum: 1
                           nullable: true
                           type: integer
                         postgres:
@@ -6864,11 +6737,11 @@ spec:
                               properties:
                                 key:
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -6894,11 +6767,11 @@ spec:
                               properties:
                                 key:
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -6918,12 +6791,12 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: user needs passwordSecret
-                            rule: '!has(self.user) || has(self.passwordSecret)'
+                            rule: '!has(self.user)||has(self.passwordSecret)'
                         timeout:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
@@ -6936,11 +6809,11 @@ spec:
                               properties:
                                 key:
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -6950,7 +6823,7 @@ spec:
                               properties:
                                 name:
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -6963,7 +6836,7 @@ spec:
                                     anyOf:
                                     - enum:
                                       - NAMESPACE/ACCOUNT
-                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                     maxLength: 317
                                     type: string
                                   maxItems: 64
@@ -6986,16 +6859,16 @@ spec:
                             serverName:
                               maxLength: 253
                               nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                               type: string
                           type: object
                           x-kubernetes-validations:
                           - message: 'caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them'
-                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify : false) || !has(self.caSecret)'
+                            rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                           - message: minVersion must not be newer than maxVersion
-                            rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion <= self.maxVersion'
+                            rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
-                            rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
+                            rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                         udp:
                           description: Sends a datagram and waits for a reply.
                           nullable: true
@@ -7027,24 +6900,24 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: exactly one of send and sendHex is required
-                            rule: has(self.send) != has(self.sendHex)
+                            rule: has(self.send)!=has(self.sendHex)
                           - message: 'expect and expectHex cannot both be set: remove one of them'
-                            rule: '!has(self.expect) || !has(self.expectHex)'
+                            rule: '!has(self.expect)||!has(self.expectHex)'
                         unhealthyThreshold:
                           description: 'Number of consecutive failed checks that mark a backend down. Default: 1.'
-                          maximum: 100.0
-                          minimum: 1.0
+                          maximum: 100
+                          minimum: 1
                           type: integer
                       type: object
                       x-kubernetes-validations:
                       - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'') && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                        rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: 'only one of http, postgres, mysql, redis and udp is allowed: remove the others'
-                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1 : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1 : 0) + (has(self.udp) ? 1 : 0) <= 1'
+                        rule: (has(self.http)?1:0)+(has(self.postgres)?1:0)+(has(self.mysql)?1:0)+(has(self.redis)?1:0)+(has(self.udp)?1:0)<=1
                       - message: 'a udp check cannot use TLS: remove tls, or use an http check'
-                        rule: '!has(self.tls) || !has(self.udp)'
+                        rule: '!has(self.tls)||!has(self.udp)'
                       - message: 'checks take their identity from backendTls: remove tls.identity'
-                        rule: '!has(self.tls) || !has(self.tls.identity)'
+                        rule: '!has(self.tls)||!has(self.tls.identity)'
                     hostnames:
                       description: Intercepts traffic to an external host such as `db.example.com` on `port`.
                       items:
@@ -7060,23 +6933,23 @@ spec:
                       x-kubernetes-list-type: set
                       x-kubernetes-validations:
                       - message: 'localhost is the pod itself and cannot be captured: use another name'
-                        rule: '!(''localhost'' in self)'
+                        rule: '!(''localhost''in self)'
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
+                        rule: self.all(name,name.matches('[a-z-]'))
                     maxSessions:
                       description: 'Maximum concurrent sessions. Default: 16384.'
-                      maximum: 1048576.0
-                      minimum: 1.0
+                      maximum: 1048576
+                      minimum: 1
                       type: integer
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     port:
                       description: Port to listen on.
-                      maximum: 65535.0
-                      minimum: 1.0
+                      maximum: 65535
+                      minimum: 1
                       type: integer
                     service:
                       description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
@@ -7086,7 +6959,7 @@ spec:
                           anyOf:
                           - enum:
                             - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           description: Name of the Service, such as `api`, without its namespace or domain.
                           maxLength: 63
                           type: string
@@ -7094,7 +6967,7 @@ spec:
                           description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         port:
                           anyOf:
@@ -7102,10 +6975,10 @@ spec:
                           - {}
                           description: Number or name of the Service port (not the target port). Defaults to the Service's only port.
                           maxLength: 63
-                          maximum: 65535.0
-                          minimum: 1.0
+                          maximum: 65535
+                          minimum: 1
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           x-kubernetes-int-or-string: true
                       required:
                       - name
@@ -7115,7 +6988,7 @@ spec:
                       anyOf:
                       - enum:
                         - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                       description: 'Idle timeout of a session, which pins a client''s datagrams to one backend. Default: 1m.'
                       maxLength: 32
                       type: string
@@ -7134,21 +7007,21 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -7165,12 +7038,12 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       maxLength: 253
                                       type: string
                                     port:
-                                      maximum: 65535.0
-                                      minimum: 1.0
+                                      maximum: 65535
+                                      minimum: 1
                                       type: integer
                                     record:
                                       enum:
@@ -7181,7 +7054,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -7190,7 +7063,7 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   nullable: true
                                   properties:
@@ -7198,46 +7071,46 @@ spec:
                                       anyOf:
                                       - enum:
                                         - NAME alone, with the namespace in its own field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       maxLength: 63
                                       type: string
                                     namespace:
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
                                       - {}
                                       - {}
                                       maxLength: 63
-                                      maximum: 65535.0
-                                      minimum: 1.0
+                                      maximum: 65535
+                                      minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
                                   - namespace
                                   type: object
                                 weight:
-                                  maximum: 1000.0
-                                  minimum: 0.0
+                                  maximum: 1000
+                                  minimum: 0
                                   type: integer
                               type: object
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 4
                             minItems: 1
                             type: array
                           name:
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                             x-kubernetes-validations:
                             - message: '"all" is reserved for listeners without sites: choose another name'
-                              rule: self != 'all'
+                              rule: self!='all'
                         required:
                         - backends
                         - name
@@ -7260,17 +7133,17 @@ spec:
                   type: object
                   x-kubernetes-validations:
                   - message: 'address cannot be set with service or hostnames, because it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address) ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                    rule: '!(has(self.service)||has(self.hostnames))||(has(self.address)?self.address:''127.0.0.1'')==''127.0.0.1'''
                   - message: 'a listener with service uses that Service''s names and port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                    rule: '!has(self.service)||!(has(self.hostnames)||has(self.port))'
                   - message: port is required, unless service is set, which includes a port
-                    rule: has(self.port) != has(self.service)
+                    rule: has(self.port)!=has(self.service)
                   - message: 'backends cannot be used with sites: move the backends into a site'
-                    rule: '!has(self.sites) || !has(self.backends) || size(self.backends) == 0'
+                    rule: '!has(self.sites)||!has(self.backends)||size(self.backends)==0'
                   - message: sites or backends is required unless service or hostnames is set
-                    rule: has(self.backends) || has(self.sites) || has(self.service) || has(self.hostnames)
+                    rule: has(self.backends)||has(self.sites)||has(self.service)||has(self.hostnames)
                   - message: 'health.postgres, health.mysql and health.redis are only for tcp listeners: use udp or http, or a connect check'
-                    rule: '!has(self.health) || !(has(self.health.postgres) || has(self.health.mysql) || has(self.health.redis))'
+                    rule: '!has(self.health)||!(has(self.health.postgres)||has(self.health.mysql)||has(self.health.redis))'
                 maxItems: 16
                 type: array
                 x-kubernetes-list-map-keys:
@@ -7278,77 +7151,71 @@ spec:
                 x-kubernetes-list-type: map
                 x-kubernetes-validations:
                 - message: 'two listeners must not have the same address and port: change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b, !has(b.service) && !has(b.hostnames) && a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address) ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address) ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''])))'
+                  rule: self.all(a,has(a.service)||has(a.hostnames)||self.exists_one(b,!has(b.service)&&!has(b.hostnames)&&a.port==b.port&&((has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1')||(has(a.address)?a.address:'127.0.0.1')in['0.0.0.0','::']||(has(b.address)?b.address:'127.0.0.1')in['0.0.0.0','::'])))
                 - message: 'two listeners must not capture the same name and port: remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service) && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b, has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+                  rule: self.all(a,(!has(a.service)||self.exists_one(b,has(b.service)&&a.service==b.service))&&(!has(a.hostnames)||self.exists_one(b,has(b.hostnames)&&a.port==b.port&&a.hostnames==b.hostnames)))
             type: object
             x-kubernetes-validations:
             - message: 'a listener''s Unix socket must be in a pod volume: add the volume to injection.volumeMounts'
-              rule: '!has(self.http) || self.http.all(l, !(has(l.address) ? l.address : ''127.0.0.1'').startsWith(''unix:'') || self.injection.volumeMounts.exists(m, (has(l.address) ? l.address : ''127.0.0.1'').startsWith(''unix:'' + m.mountPath + ''/'')))'
+              rule: '!has(self.http)||self.http.all(l,!(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:'')||self.injection.volumeMounts.exists(m,(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:''+m.mountPath+''/'')))'
             - message: 'a listener''s Unix socket must be in a pod volume: add the volume to injection.volumeMounts'
-              rule: '!has(self.tcp) || self.tcp.all(l, !(has(l.address) ? l.address : ''127.0.0.1'').startsWith(''unix:'') || self.injection.volumeMounts.exists(m, (has(l.address) ? l.address : ''127.0.0.1'').startsWith(''unix:'' + m.mountPath + ''/'')))'
+              rule: '!has(self.tcp)||self.tcp.all(l,!(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:'')||self.injection.volumeMounts.exists(m,(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:''+m.mountPath+''/'')))'
             - message: 'a tcp and an http listener must not have the same address and port: change one of them'
-              rule: '!has(self.http) || !has(self.tcp) || self.http.all(a, has(a.service) || has(a.hostnames) || self.tcp.all(b, has(b.service) || has(b.hostnames) || (has(a.port) && has(b.port) ? a.port != b.port || ((has(a.address) ? a.address : ''127.0.0.1'') != (has(b.address) ? b.address : ''127.0.0.1'') && !((has(a.address) ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) && !((has(b.address) ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''])) : (has(a.address) ? a.address : ''127.0.0.1'') != (has(b.address) ? b.address : ''127.0.0.1''))))'
+              rule: '!has(self.http)||!has(self.tcp)||self.http.all(a,has(a.service)||has(a.hostnames)||self.tcp.all(b,has(b.service)||has(b.hostnames)||(has(a.port)&&has(b.port)?a.port!=b.port||((has(a.address)?a.address:''127.0.0.1'')!=(has(b.address)?b.address:''127.0.0.1'')&&!((has(a.address)?a.address:''127.0.0.1'')in[''0.0.0.0'',''::''])&&!((has(b.address)?b.address:''127.0.0.1'')in[''0.0.0.0'',''::''])):(has(a.address)?a.address:''127.0.0.1'')!=(has(b.address)?b.address:''127.0.0.1''))))'
             - message: listener names must be unique across http, tcp and udp
-              rule: '!has(self.http) || ((!has(self.tcp) || self.tcp.all(b, !self.http.exists(a, a.name == b.name))) && (!has(self.udp) || self.udp.all(b, !self.http.exists(a, a.name == b.name))))'
+              rule: '!has(self.http)||((!has(self.tcp)||self.tcp.all(b,!self.http.exists(a,a.name==b.name)))&&(!has(self.udp)||self.udp.all(b,!self.http.exists(a,a.name==b.name))))'
             - message: listener names must be unique across http, tcp and udp
-              rule: '!has(self.tcp) || !has(self.udp) || self.tcp.all(a, !self.udp.exists(b, a.name == b.name))'
+              rule: '!has(self.tcp)||!has(self.udp)||self.tcp.all(a,!self.udp.exists(b,a.name==b.name))'
             - message: 'a listener must not use kv.port or 15471, which the key-value store needs: change the listener''s port, or kv.port'
-              rule: '!has(self.kv) || !has(self.http) || self.http.all(l, !has(l.port) || has(l.hostnames) || (l.port != 15471 && (l.port != self.kv.port || !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'', ''0.0.0.0'', ''::'']))))'
+              rule: '!has(self.kv)||!has(self.http)||self.http.all(l,!has(l.port)||has(l.hostnames)||(l.port!=15471&&(l.port!=self.kv.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))))'
             - message: 'a listener must not use kv.port or 15471, which the key-value store needs: change the listener''s port, or kv.port'
-              rule: '!has(self.kv) || !has(self.tcp) || self.tcp.all(l, !has(l.port) || has(l.hostnames) || (l.port != 15471 && (l.port != self.kv.port || !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'', ''0.0.0.0'', ''::'']))))'
+              rule: '!has(self.kv)||!has(self.tcp)||self.tcp.all(l,!has(l.port)||has(l.hostnames)||(l.port!=15471&&(l.port!=self.kv.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))))'
             - message: 'a listener must not use kv.redis.port: change one of the ports'
-              rule: '!has(self.kv) || !has(self.kv.redis) || !has(self.http) || self.http.all(l, !has(l.port) || has(l.hostnames) || l.port != self.kv.redis.port || !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'', ''0.0.0.0'', ''::'']))'
+              rule: '!has(self.kv)||!has(self.kv.redis)||!has(self.http)||self.http.all(l,!has(l.port)||has(l.hostnames)||l.port!=self.kv.redis.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))'
             - message: 'a listener must not use kv.redis.port: change one of the ports'
-              rule: '!has(self.kv) || !has(self.kv.redis) || !has(self.tcp) || self.tcp.all(l, !has(l.port) || has(l.hostnames) || l.port != self.kv.redis.port || !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'', ''0.0.0.0'', ''::'']))'
+              rule: '!has(self.kv)||!has(self.kv.redis)||!has(self.tcp)||self.tcp.all(l,!has(l.port)||has(l.hostnames)||l.port!=self.kv.redis.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))'
             - message: 'kv.snapshot.mountPath must be in a volume that the sidecar can write to: add the volume to injection.volumeMounts'
-              rule: '!has(self.kv) || !has(self.kv.snapshot) || self.injection.volumeMounts.exists(m, !(has(m.readOnly) ? m.readOnly : false) && (self.kv.snapshot.mountPath + ''/'').startsWith(m.mountPath + ''/''))'
+              rule: '!has(self.kv)||!has(self.kv.snapshot)||self.injection.volumeMounts.exists(m,!(has(m.readOnly)?m.readOnly:false)&&(self.kv.snapshot.mountPath+''/'').startsWith(m.mountPath+''/''))'
             - message: 'injection.resources.limits.memory must be at least 32Mi more than kv.maxSize: raise the limit, or lower maxSize'
-              rule: '!has(self.kv) || !has(self.injection.resources.limits.memory) || quantity(string(self.injection.resources.limits.memory)).compareTo(quantity(string(self.kv.maxSize)).add(quantity(''32Mi''))) >= 0'
+              rule: '!has(self.kv)||!has(self.injection.resources.limits.memory)||quantity(string(self.injection.resources.limits.memory)).compareTo(quantity(string(self.kv.maxSize)).add(quantity(''32Mi'')))>=0'
             - message: cache.name and kv.name must be equal, because cache groups and kv find their peers under one name
-              rule: '!has(self.http) || self.http.all(a, !has(a.cache) || !has(a.cache.group) || !has(a.cache.name) || (has(self.kv) ? has(self.kv.name) && self.kv.name == a.cache.name : self.http.all(b, !has(b.cache) || !has(b.cache.group) || !has(b.cache.name) || b.cache.name == a.cache.name)))'
+              rule: '!has(self.http)||self.http.all(a,!has(a.cache)||!has(a.cache.group)||!has(a.cache.name)||(has(self.kv)?has(self.kv.name)&&self.kv.name==a.cache.name:self.http.all(b,!has(b.cache)||!has(b.cache.group)||!has(b.cache.name)||b.cache.name==a.cache.name)))'
             - message: 'a file sourced from a key requires the key-value store: kv must be set'
-              rule: '!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key) && !has(v.prefix))))'
+              rule: '!has(self.files)||has(self.kv)||self.files.items.all(i,!has(i.key)&&(!has(i.template)||i.template.values.all(v,!has(v.key)&&!has(v.prefix))))'
             - message: 'a listener must not use port 15472 or 15473, which the mesh needs: change the listener''s port'
-              rule: '!has(self.mesh) || !has(self.http) || self.http.all(l, !has(l.port) || !(l.port in [15472, 15473]))'
+              rule: '!has(self.mesh)||!has(self.http)||self.http.all(l,!has(l.port)||!(l.port in[15472,15473]))'
             - message: 'a listener must not use port 15472 or 15473, which the mesh needs: change the listener''s port'
-              rule: '!has(self.mesh) || !has(self.tcp) || self.tcp.all(l, !has(l.port) || !(l.port in [15472, 15473]))'
+              rule: '!has(self.mesh)||!has(self.tcp)||self.tcp.all(l,!has(l.port)||!(l.port in[15472,15473]))'
             - message: 'kv.port must not be 15472 or 15473, which the mesh needs: change kv.port'
-              rule: '!has(self.mesh) || !has(self.kv) || !(self.kv.port in [15472, 15473])'
+              rule: '!has(self.mesh)||!has(self.kv)||!(self.kv.port in[15472,15473])'
             - message: 'mesh needs a native sidecar, which starts before the application: set injection.mode to Auto or Native'
-              rule: '!has(self.mesh) || self.injection.mode != ''Container'''
+              rule: '!has(self.mesh)||self.injection.mode!=''Container'''
             - message: s3 adds a listener named s3 on port 15469, so other listeners must not use that name or port
-              rule: '!has(self.s3) || !has(self.http) || self.http.all(l, l.name != ''s3'' && (!has(l.port) || l.port != 15469))'
+              rule: '!has(self.s3)||!has(self.http)||self.http.all(l,l.name!=''s3''&&(!has(l.port)||l.port!=15469))'
             - message: s3.cache.name must equal kv.name and the names of other cache groups, which find their peers under one name
-              rule: '!has(self.s3) || !has(self.s3.cache) || [self.s3.cache].all(c, !has(c.group) || !has(c.name) || (has(self.kv) ? has(self.kv.name) && self.kv.name == c.name : !has(self.http) || self.http.all(b, !has(b.cache) || !has(b.cache.group) || !has(b.cache.name) || b.cache.name == c.name)))'
+              rule: '!has(self.s3)||!has(self.s3.cache)||[self.s3.cache].all(c,!has(c.group)||!has(c.name)||(has(self.kv)?has(self.kv.name)&&self.kv.name==c.name:!has(self.http)||self.http.all(b,!has(b.cache)||!has(b.cache.group)||!has(b.cache.name)||b.cache.name==c.name)))'
           status:
             description: The most recently observed status of the policy.
             nullable: true
             properties:
               conditions:
                 default: []
-                description: Accepted, ResolvedRefs, Programmed and Ready are always present.
+                description: Accepted, ResolvedRefs, Programmed and Ready are always present. See the policy reference.
                 items:
                   properties:
                     lastTransitionTime:
-                      description: lastTransitionTime is the last time the condition transitioned from one status to another.
                       format: date-time
                       type: string
                     message:
-                      description: message is a human readable message indicating details about the transition.
                       type: string
                     observedGeneration:
-                      description: observedGeneration represents the .metadata.generation that the condition was set based upon.
                       format: int64
                       type: integer
                     reason:
-                      description: reason contains a programmatic identifier indicating the reason for the condition's last transition.
                       type: string
                     status:
-                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
-                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -7377,31 +7244,31 @@ spec:
                 properties:
                   behind:
                     description: Matched pods whose sidecar container is up to date but is not running the current configuration.
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   current:
                     default: 0
                     description: Matched pods whose sidecar and configuration are up to date, as far as is known.
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   matched:
                     default: 0
                     description: Pods that this policy applies to.
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   missed:
                     default: 0
                     description: Matched pods that have no sidecar, because they were created before opting in or while injection was off.
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   outdated:
                     default: 0
                     description: Matched pods whose sidecar differs from that of new pods.
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   unknown:
                     description: Pods whose sidecar is unreachable or has not reported yet.
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                 type: object
               replacements:
@@ -7428,7 +7295,7 @@ spec:
                       type: object
                     different:
                       description: Number of the owning controller's pods that did not match the policy.
-                      minimum: 0.0
+                      minimum: 0
                       type: integer
                     generation:
                       description: Generation of the policy.
@@ -7449,7 +7316,7 @@ spec:
                       type: string
                     pods:
                       description: Number of pods that the owning controller had.
-                      minimum: 0.0
+                      minimum: 0
                       type: integer
                     revision:
                       description: Revision of the controller's pod template, if its pods have one.
@@ -7535,7 +7402,7 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: a cluster policy name must be at most 55 characters
-          rule: self.metadata.name.size() <= 55
+          rule: self.metadata.name.size()<=55
     served: true
     storage: true
     subresources:

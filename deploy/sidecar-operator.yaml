@@ -152,12 +152,12 @@ spec:
                         default: ca.crt
                         description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
-                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        pattern: ^[-\w][-.\w]*$
                         type: string
                       name:
                         description: Name of the Secret.
                         maxLength: 253
-                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                     required:
                     - name
@@ -166,7 +166,7 @@ spec:
                     anyOf:
                     - enum:
                       - 1500ms, 5s, 1h30m...
-                    - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                     default: 1h
                     description: Lifetime of the credentials, from 15m to 12h.
                     maxLength: 32
@@ -176,14 +176,14 @@ spec:
                       which selects the STS endpoint.
                     maxLength: 64
                     nullable: true
-                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                     type: string
                   roleArn:
                     description: Role to assume, such as `arn:aws:iam::123456789012:role/orders`.
                     maxLength: 2048
                     minLength: 20
                     nullable: true
-                    pattern: ^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:[0-9]*:role/[-A-Za-z0-9+=,.@_/]+$
+                    pattern: ^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:\d*:role/[-A-Za-z0-9+=,.@_/]+$
                     type: string
                   sessionPolicy:
                     description: JSON session policy that further restricts the role.
@@ -195,7 +195,7 @@ spec:
                     anyOf:
                     - enum:
                       - http(s)://HOST[:PORT][/PATH]
-                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                     description: URL of the STS that exchanges the pod's token for
                       credentials, such as a VPC endpoint or MinIO. Defaults to the
                       endpoint for `region` in the role's partition.
@@ -205,8 +205,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: duration must be from 15m to 12h
-                  rule: duration(self.duration) >= duration('15m') && duration(self.duration)
-                    <= duration('12h')
+                  rule: duration(self.duration)>=duration('15m')&&duration(self.duration)<=duration('12h')
               capture:
                 description: How the sidecar intercepts traffic to Services. HostsFile
                   adds their names to the pod's hosts file. Redirect installs kernel
@@ -250,12 +249,12 @@ spec:
                             key:
                               description: Key that holds the content.
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the ConfigMap or Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - key
@@ -272,7 +271,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Maximum content size. Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
@@ -293,7 +292,7 @@ spec:
                           description: Path of the file, relative to `mountPath` in
                             a policy or `directory` in a configuration file.
                           maxLength: 200
-                          pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
+                          pattern: ^\.?\w[-\w.]*(/\.?\w[-\w.]*)*/?$
                           type: string
                         reload:
                           description: 'How to notify the application when the file
@@ -311,7 +310,7 @@ spec:
                               description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               nullable: true
-                              pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
+                              pattern: ^/[-\w.~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
                               description: Port on 127.0.0.1 to send the reload request
@@ -340,7 +339,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: Timeout for the request, at least 1s. Defaults
                                 to `30s`.
                               maxLength: 32
@@ -350,8 +349,7 @@ spec:
                           x-kubernetes-validations:
                           - message: either port and path, or signal and process are
                               required
-                            rule: has(self.port) != has(self.signal) && has(self.port)
-                              == has(self.path) && has(self.signal) == has(self.process)
+                            rule: has(self.port)!=has(self.signal)&&has(self.port)==has(self.path)&&has(self.signal)==has(self.process)
                         secret:
                           description: Key of a Secret in the policy's namespace.
                           nullable: true
@@ -359,12 +357,12 @@ spec:
                             key:
                               description: Key that holds the content.
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the ConfigMap or Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - key
@@ -379,7 +377,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: Delays an update until no value has changed
                                 for this long, so that related changes take effect
                                 together.
@@ -403,12 +401,12 @@ spec:
                                       key:
                                         description: Key that holds the content.
                                         maxLength: 253
-                                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                        pattern: ^[-\w][-.\w]*$
                                         type: string
                                       name:
                                         description: Name of the ConfigMap or Secret.
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - key
@@ -430,7 +428,7 @@ spec:
                                   name:
                                     description: Variable name in the template.
                                     maxLength: 63
-                                    pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                                    pattern: ^[A-Za-z_]\w*$
                                     type: string
                                   prefix:
                                     description: Key prefix in the key-value store.
@@ -445,12 +443,12 @@ spec:
                                       key:
                                         description: Key that holds the content.
                                         maxLength: 253
-                                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                        pattern: ^[-\w][-.\w]*$
                                         type: string
                                       name:
                                         description: Name of the ConfigMap or Secret.
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - key
@@ -462,11 +460,10 @@ spec:
                                 x-kubernetes-validations:
                                 - message: a value needs exactly one of key, prefix,
                                     configMap and secret
-                                  rule: '[has(self.key), has(self.prefix), has(self.configMap),
-                                    has(self.secret)].exists_one(set, set)'
+                                  rule: '[has(self.key),has(self.prefix),has(self.configMap),has(self.secret)].exists_one(set,set)'
                                 - message: 'default cannot be used with prefix, which
                                     is an empty map if it has no keys: remove default'
-                                  rule: '!has(self.prefix) || !has(self.default)'
+                                  rule: '!has(self.prefix)||!has(self.default)'
                               maxItems: 16
                               minItems: 1
                               type: array
@@ -483,17 +480,14 @@ spec:
                       x-kubernetes-validations:
                       - message: exactly one of key, configMap, secret and template
                           is required
-                        rule: '[has(self.key), has(self.configMap), has(self.secret),
-                          has(self.template)].exists_one(set, set)'
+                        rule: '[has(self.key),has(self.configMap),has(self.secret),has(self.template)].exists_one(set,set)'
                       - message: 'a path that ends with a slash is a directory of
                           all keys with a prefix, so key is required: set key, or
                           use a file name'
-                        rule: has(self.key) || !self.path.endsWith('/')
+                        rule: has(self.key)||!self.path.endsWith('/')
                       - message: maxSize must be greater than 0 and at most 1Mi, the
                           size limit of values and ConfigMaps
-                        rule: '[(has(self.maxSize) ? self.maxSize : ''1Mi'')].all(most,
-                          quantity(string(most)).compareTo(quantity(''1Mi'')) <= 0
-                          && string(most).matches(''[1-9]''))'
+                        rule: '[(has(self.maxSize)?self.maxSize:''1Mi'')].all(most,quantity(string(most)).compareTo(quantity(''1Mi''))<=0&&string(most).matches(''[1-9]''))'
                     maxItems: 64
                     minItems: 1
                     type: array
@@ -505,13 +499,13 @@ spec:
                       the pod's containers.
                     maxLength: 200
                     minLength: 2
-                    pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
+                    pattern: ^(/[-\w@%+=][-\w.@%+=]*)+$
                     type: string
                   startTimeout:
                     anyOf:
                     - enum:
                       - 1500ms, 5s, 1h30m...
-                    - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                     default: 30s
                     description: How long startup waits for missing files; `0s` disables
                       waiting.
@@ -524,16 +518,12 @@ spec:
                 x-kubernetes-validations:
                 - message: 'mountPath must not hide a system directory: choose another
                     one, such as /config'
-                  rule: '!(self.mountPath in [''/bin'', ''/etc'', ''/lib'', ''/lib64'',
-                    ''/run'', ''/sbin'', ''/usr'', ''/var'', ''/var/run'']) && ![''/dev'',
-                    ''/proc'', ''/sys''].exists(d, (self.mountPath + ''/'').startsWith(d
-                    + ''/''))'
+                  rule: '!(self.mountPath in[''/bin'',''/etc'',''/lib'',''/lib64'',''/run'',''/sbin'',''/usr'',''/var'',''/var/run''])&&![''/dev'',''/proc'',''/sys''].exists(d,(self.mountPath+''/'').startsWith(d+''/''))'
                 - message: startTimeout must be at most 9m
-                  rule: duration(self.startTimeout) <= duration('9m')
+                  rule: duration(self.startTimeout)<=duration('9m')
                 - message: 'a file''s path must not be a parent directory of another
                     file: change one of the paths'
-                  rule: self.items.all(a, !self.items.exists(b, b.path.startsWith(a.path
-                    + '/')))
+                  rule: self.items.all(a,!self.items.exists(b,b.path.startsWith(a.path+'/')))
               http:
                 default: []
                 description: HTTP listeners that the sidecar opens for the application.
@@ -631,7 +621,7 @@ spec:
                             - enum:
                               - 404, 200-299...
                             - multipleOf: 1
-                              pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                              pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                             maxLength: 7
                             maximum: 599
                             minimum: 100
@@ -641,14 +631,13 @@ spec:
                           x-kubernetes-validations:
                           - message: a range must be ascending, with the smaller code
                               first, as in 200-299
-                            rule: self.all(entry, [entry].all(range, string(range).size()
-                              < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                            rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                       type: object
                     address:
                       anyOf:
                       - enum:
                         - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
+                      - pattern: ^((22[0-3]|2[01]\d|1\d{2}|[1-9]\d?)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3}|0\.0\.0\.0|::|::1|unix:/[-\w./@%+=]*[-\w.@%+=])$
                       description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       type: string
@@ -731,8 +720,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: names or claims are required
-                              rule: (has(self.names) && size(self.names) > 0) || (has(self.claims)
-                                && size(self.claims) > 0)
+                              rule: (has(self.names)&&size(self.names)>0)||(has(self.claims)&&size(self.claims)>0)
                           maxItems: 16
                           nullable: true
                           type: array
@@ -754,12 +742,12 @@ spec:
                                   description: 'Key in the Secret that holds the API
                                     keys. Default: keys.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -780,12 +768,12 @@ spec:
                                   description: 'Key in the Secret that holds the htpasswd
                                     data. Default: auth.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -816,7 +804,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: 'Timeout for the service''s response, at
                                 most 1m. Default: 5s.'
                               maxLength: 32
@@ -824,57 +812,42 @@ spec:
                             tls:
                               description: TLS settings for an HTTPS URL. Defaults
                                 to the system trust store (the Mozilla root CAs in
-                                the sidecar image).
+                                the sidecar image). See the policy reference.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 identity:
-                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: 'ServiceAccounts that backends
-                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
-                                        Defaults to all accounts in the Services''
-                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
                                           - NAMESPACE/ACCOUNT
-                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                         maxLength: 317
                                         type: string
                                       maxItems: 64
@@ -883,50 +856,37 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. Default:
-                                    false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: Name to verify in the server's certificate
-                                    and send as SNI. Defaults to the server's DNS
-                                    name, `NAME.NAMESPACE.svc` for a Service, or the
-                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
-                                  pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                  pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                   type: string
                               type: object
                               x-kubernetes-validations:
                               - message: 'caSecret cannot be used with insecureSkipVerify,
                                   which disables verification: remove one of them'
-                                rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                  : false) || !has(self.caSecret)'
+                                rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                               - message: minVersion must not be newer than maxVersion
-                                rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                  || self.minVersion <= self.maxVersion'
+                                rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret
                                   or insecureSkipVerify: remove them'
-                                rule: '!has(self.identity) || !(has(self.caSecret)
-                                  || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                  ? self.insecureSkipVerify : false))'
+                                rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                             url:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: URL of the service.
                               maxLength: 2048
                               type: string
@@ -935,15 +895,13 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: tls needs an https URL
-                            rule: '!has(self.tls) || self.url.startsWith(''https://'')'
+                            rule: '!has(self.tls)||self.url.startsWith(''https://'')'
                           - message: 'tls.identity is only for backends of sites and
                               TCP listeners: remove it'
-                            rule: '!has(self.tls) || !has(self.tls.identity)'
+                            rule: '!has(self.tls)||!has(self.tls.identity)'
                           - message: timeout must be longer than zero, and at most
                               1m
-                            rule: 'duration((has(self.timeout) ? self.timeout : ''5s''))
-                              > duration(''0s'') && duration((has(self.timeout) ?
-                              self.timeout : ''5s'')) <= duration(''1m'')'
+                            rule: duration((has(self.timeout)?self.timeout:'5s'))>duration('0s')&&duration((has(self.timeout)?self.timeout:'5s'))<=duration('1m')
                         jwt:
                           description: Authenticates clients by a JSON Web Token (JWT).
                           nullable: true
@@ -1016,7 +974,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - 1500ms, 5s, 1h30m...
-                                  - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                  - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                   description: 'Interval between fetches of `url`,
                                     from 10s to 24h. Default: 5m.'
                                   maxLength: 32
@@ -1029,12 +987,12 @@ spec:
                                       description: 'Key in the Secret that holds the
                                         JSON key set. Default: jwks.json.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
                                       description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
@@ -1042,58 +1000,42 @@ spec:
                                 tls:
                                   description: TLS settings for an HTTPS URL. Defaults
                                     to the system trust store (the Mozilla root CAs
-                                    in the sidecar image).
+                                    in the sidecar image). See the policy reference.
                                   nullable: true
                                   properties:
                                     caSecret:
-                                      description: Secret with the CA certificates
-                                        used to verify the server. Defaults to the
-                                        Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
-                                          description: 'Key in the Secret that holds
-                                            the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
-                                          pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                          pattern: ^[-\w][-.\w]*$
                                           type: string
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
-                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                          pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                           type: string
                                       required:
                                       - name
                                       type: object
                                     clientCertificateSecret:
-                                      description: Secret of type `kubernetes.io/tls`
-                                        with a client certificate, for servers that
-                                        require one.
                                       nullable: true
                                       properties:
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
-                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                          pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                           type: string
                                       required:
                                       - name
                                       type: object
                                     identity:
-                                      description: Mutual TLS with operator-issued
-                                        identities.
                                       nullable: true
                                       properties:
                                         accounts:
-                                          description: 'ServiceAccounts that backends
-                                            may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
-                                            Defaults to all accounts in the Services''
-                                            namespaces.'
                                           items:
                                             anyOf:
                                             - enum:
                                               - NAMESPACE/ACCOUNT
-                                            - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                            - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                             maxLength: 317
                                             type: string
                                           maxItems: 64
@@ -1102,53 +1044,38 @@ spec:
                                           type: array
                                       type: object
                                     insecureSkipVerify:
-                                      description: 'Disables server verification,
-                                        so anyone on the path can read and modify
-                                        traffic. Default: false.'
                                       type: boolean
                                     maxVersion:
-                                      description: Maximum TLS version. Defaults to
-                                        `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
-                                      description: Minimum TLS version. Defaults to
-                                        `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
-                                      description: Name to verify in the server's
-                                        certificate and send as SNI. Defaults to the
-                                        server's DNS name, `NAME.NAMESPACE.svc` for
-                                        a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
-                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       type: string
                                   type: object
                                   x-kubernetes-validations:
                                   - message: 'caSecret cannot be used with insecureSkipVerify,
                                       which disables verification: remove one of them'
-                                    rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                      : false) || !has(self.caSecret)'
+                                    rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                                   - message: minVersion must not be newer than maxVersion
-                                    rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                      || self.minVersion <= self.maxVersion'
+                                    rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                                   - message: 'identity cannot be used with caSecret,
                                       clientCertificateSecret or insecureSkipVerify:
                                       remove them'
-                                    rule: '!has(self.identity) || !(has(self.caSecret)
-                                      || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                      ? self.insecureSkipVerify : false))'
+                                    rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                                 url:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: URL of the key set.
                                   maxLength: 2048
                                   nullable: true
@@ -1156,21 +1083,19 @@ spec:
                               type: object
                               x-kubernetes-validations:
                               - message: exactly one of secret and url is required
-                                rule: has(self.secret) != has(self.url)
+                                rule: has(self.secret)!=has(self.url)
                               - message: tls needs an https URL
-                                rule: '!has(self.tls) || (has(self.url) && self.url.startsWith(''https://''))'
+                                rule: '!has(self.tls)||(has(self.url)&&self.url.startsWith(''https://''))'
                               - message: 'tls.identity is only for backends of sites
                                   and TCP listeners: remove it'
-                                rule: '!has(self.tls) || !has(self.tls.identity)'
+                                rule: '!has(self.tls)||!has(self.tls.identity)'
                               - message: refresh must be 10s to 24h
-                                rule: 'duration((has(self.refresh) ? self.refresh
-                                  : ''5m'')) >= duration(''10s'') && duration((has(self.refresh)
-                                  ? self.refresh : ''5m'')) <= duration(''24h'')'
+                                rule: duration((has(self.refresh)?self.refresh:'5m'))>=duration('10s')&&duration((has(self.refresh)?self.refresh:'5m'))<=duration('24h')
                             leeway:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: 'Allowed clock skew between the issuer
                                 and the sidecar. Default: 30s.'
                               maxLength: 32
@@ -1181,8 +1106,7 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: leeway must be at most 10m
-                            rule: 'duration((has(self.leeway) ? self.leeway : ''30s''))
-                              <= duration(''10m'')'
+                            rule: duration((has(self.leeway)?self.leeway:'30s'))<=duration('10m')
                         oidc:
                           description: Authenticates users by OpenID Connect browser
                             login.
@@ -1250,7 +1174,7 @@ spec:
                                         anyOf:
                                         - enum:
                                           - http(s)://HOST[:PORT][/PATH]
-                                        - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                        - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                         description: Issuer URL.
                                         maxLength: 2048
                                         type: string
@@ -1290,7 +1214,7 @@ spec:
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -1301,7 +1225,7 @@ spec:
                                 logged in.
                               maxLength: 253
                               nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                               type: string
                             emailClaim:
                               description: Claim that holds the user's email address.
@@ -1319,7 +1243,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Authorization endpoint, which browsers
                                     open to log in.
                                   maxLength: 2048
@@ -1329,7 +1253,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Logout endpoint, which browsers open
                                     to sign out.
                                   maxLength: 2048
@@ -1339,7 +1263,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Key set for verifying tokens, which
                                     the sidecar fetches.
                                   maxLength: 2048
@@ -1349,7 +1273,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
@@ -1358,7 +1282,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: UserInfo endpoint, which the sidecar
                                     calls for claims that the ID token lacks.
                                   maxLength: 2048
@@ -1384,7 +1308,7 @@ spec:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: Issuer URL, exactly as the issuer reports
                                 it.
                               maxLength: 2048
@@ -1395,14 +1319,14 @@ spec:
                               maxLength: 128
                               minLength: 2
                               nullable: true
-                              pattern: ^(/[A-Za-z0-9._~-]+)+$
+                              pattern: ^(/[\w.~-]+)+$
                               type: string
                             redirectHosts:
                               description: Additional hosts allowed as redirect targets
                                 after login or sign-out.
                               items:
                                 maxLength: 253
-                                pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
+                                pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}|\*))?$
                                 type: string
                               maxItems: 64
                               type: array
@@ -1410,7 +1334,7 @@ spec:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: URL that the issuer redirects to after
                                 login. Defaults to `/oauth2/callback` on the request's
                                 host.
@@ -1421,7 +1345,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: Interval at which the session and its claims
                                 are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
@@ -1440,7 +1364,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: 'Time after which a user must log in again,
                                 from 1m to 8760h. Default: 168h.'
                               maxLength: 32
@@ -1448,57 +1372,42 @@ spec:
                             tls:
                               description: TLS settings for an HTTPS issuer. Defaults
                                 to the system trust store (the Mozilla root CAs in
-                                the sidecar image).
+                                the sidecar image). See the policy reference.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 identity:
-                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: 'ServiceAccounts that backends
-                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
-                                        Defaults to all accounts in the Services''
-                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
                                           - NAMESPACE/ACCOUNT
-                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                         maxLength: 317
                                         type: string
                                       maxItems: 64
@@ -1507,66 +1416,49 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. Default:
-                                    false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: Name to verify in the server's certificate
-                                    and send as SNI. Defaults to the server's DNS
-                                    name, `NAME.NAMESPACE.svc` for a Service, or the
-                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
-                                  pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                  pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                   type: string
                               type: object
                               x-kubernetes-validations:
                               - message: 'caSecret cannot be used with insecureSkipVerify,
                                   which disables verification: remove one of them'
-                                rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                  : false) || !has(self.caSecret)'
+                                rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                               - message: minVersion must not be newer than maxVersion
-                                rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                  || self.minVersion <= self.maxVersion'
+                                rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret
                                   or insecureSkipVerify: remove them'
-                                rule: '!has(self.identity) || !(has(self.caSecret)
-                                  || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                  ? self.insecureSkipVerify : false))'
+                                rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                           required:
                           - clientSecret
                           - issuer
                           type: object
                           x-kubernetes-validations:
                           - message: tls needs an https issuer
-                            rule: '!has(self.tls) || self.issuer.startsWith(''https://'')'
+                            rule: '!has(self.tls)||self.issuer.startsWith(''https://'')'
                           - message: 'tls.identity is only for backends of sites and
                               TCP listeners: remove it'
-                            rule: '!has(self.tls) || !has(self.tls.identity)'
+                            rule: '!has(self.tls)||!has(self.tls.identity)'
                           - message: scopes must include openid, or the issuer does
                               not identify the user
-                            rule: '!has(self.scopes) || ''openid'' in self.scopes'
+                            rule: '!has(self.scopes)||''openid''in self.scopes'
                           - message: redirectUrl must have no query
-                            rule: '!has(self.redirectUrl) || !self.redirectUrl.contains(''?'')'
+                            rule: '!has(self.redirectUrl)||!self.redirectUrl.contains(''?'')'
                           - message: sessionLifetime and refresh must be 1m to 8760h
-                            rule: 'duration((has(self.sessionLifetime) ? self.sessionLifetime
-                              : ''168h'')) >= duration(''1m'') && duration((has(self.sessionLifetime)
-                              ? self.sessionLifetime : ''168h'')) <= duration(''8760h'')
-                              && (!has(self.refresh) || (duration(self.refresh) >=
-                              duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
+                            rule: duration((has(self.sessionLifetime)?self.sessionLifetime:'168h'))>=duration('1m')&&duration((has(self.sessionLifetime)?self.sessionLifetime:'168h'))<=duration('8760h')&&(!has(self.refresh)||(duration(self.refresh)>=duration('1m')&&duration(self.refresh)<=duration('8760h')))
                         public:
                           description: Requests that match any entry skip authentication.
                           items:
@@ -1640,45 +1532,33 @@ spec:
                                 x-kubernetes-validations:
                                 - message: value must be a path that begins with /,
                                     without //, /../, query or fragment
-                                  rule: (has(self.type) && self.type == 'RegularExpression')
-                                    || !has(self.value) || (self.value.startsWith('/')
-                                    && !self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
+                                  rule: (has(self.type)&&self.type=='RegularExpression')||!has(self.value)||(self.value.startsWith('/')&&!self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
                                 - message: value must be a regular expression in RE2
                                     syntax
-                                  rule: '!has(self.type) || self.type != ''RegularExpression''
-                                    || !has(self.value) || (''''.matches(self.value)
-                                    ? true : true)'
+                                  rule: '!has(self.type)||self.type!=''RegularExpression''||!has(self.value)||(''''.matches(self.value)?true:true)'
                             type: object
                             x-kubernetes-validations:
                             - message: a method or a path other than / is required,
                                 or every request would be public
-                              rule: has(self.method) || (has(self.path) && has(self.path.value)
-                                && self.path.value != '/') || (has(self.path) && has(self.path.type)
-                                && self.path.type == 'Exact')
+                              rule: has(self.method)||(has(self.path)&&has(self.path.value)&&self.path.value!='/')||(has(self.path)&&has(self.path.type)&&self.path.type=='Exact')
                           maxItems: 32
                           type: array
                       type: object
                       x-kubernetes-validations:
                       - message: at least one of apiKeys, jwt, basic, oidc, external
                           and clientCertificates is required
-                        rule: 'has(self.apiKeys) || has(self.jwt) || has(self.basic)
-                          || has(self.oidc) || has(self.external) || (has(self.clientCertificates)
-                          ? self.clientCertificates : false)'
+                        rule: has(self.apiKeys)||has(self.jwt)||has(self.basic)||has(self.oidc)||has(self.external)||(has(self.clientCertificates)?self.clientCertificates:false)
                       - message: apiKeys and jwt must use different headers
-                        rule: '!has(self.apiKeys) || !has(self.jwt) || (has(self.apiKeys.header)
-                          ? self.apiKeys.header : ''X-Api-Key'').lowerAscii() != (has(self.jwt.header)
-                          ? self.jwt.header : ''Authorization'').lowerAscii()'
+                        rule: '!has(self.apiKeys)||!has(self.jwt)||(has(self.apiKeys.header)?self.apiKeys.header:''X-Api-Key'').lowerAscii()!=(has(self.jwt.header)?self.jwt.header:''Authorization'').lowerAscii()'
                       - message: apiKeys must not use the Authorization header when
                           basic is set
-                        rule: '!has(self.apiKeys) || !has(self.basic) || (has(self.apiKeys.header)
-                          ? self.apiKeys.header : ''X-Api-Key'').lowerAscii() != ''authorization'''
+                        rule: '!has(self.apiKeys)||!has(self.basic)||(has(self.apiKeys.header)?self.apiKeys.header:''X-Api-Key'').lowerAscii()!=''authorization'''
                       - message: 'oidc and external cannot be used together: both
                           handle requests without credentials'
-                        rule: '!has(self.oidc) || !has(self.external)'
+                        rule: '!has(self.oidc)||!has(self.external)'
                       - message: claims need jwt or oidc, because only tokens have
                           them
-                        rule: has(self.jwt) || has(self.oidc) || !has(self.allow)
-                          || self.allow.all(rule, !has(rule.claims))
+                        rule: has(self.jwt)||has(self.oidc)||!has(self.allow)||self.allow.all(rule,!has(rule.claims))
                     backendLimits:
                       description: Concurrency limits per backend, for this sidecar.
                       properties:
@@ -1721,7 +1601,7 @@ spec:
                               maxLength: 80
                               not:
                                 not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                  pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                               type: string
                             maxItems: 16
                             minItems: 1
@@ -1743,7 +1623,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
@@ -1762,7 +1642,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Maximum time between lookups, regardless
                                   of the TTL. Defaults to `5m`.
                                 maxLength: 32
@@ -1774,8 +1654,7 @@ spec:
                             x-kubernetes-validations:
                             - message: 'port is required for address records, and
                                 must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record
-                                == 'Srv')
+                              rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                           service:
                             description: The endpoints of a Kubernetes Service.
                             nullable: true
@@ -1784,7 +1663,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 description: Name of the Service, such as `api`, without
                                   its namespace or domain.
                                 maxLength: 63
@@ -1794,7 +1673,7 @@ spec:
                                   the policy's namespace.
                                 maxLength: 63
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               port:
                                 anyOf:
@@ -1807,7 +1686,7 @@ spec:
                                 maximum: 65535
                                 minimum: 1
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 x-kubernetes-int-or-string: true
                             required:
                             - name
@@ -1822,8 +1701,7 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                            set)'
+                          rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                       maxItems: 4
                       minItems: 1
                       type: array
@@ -1873,12 +1751,12 @@ spec:
                               description: 'Key in the Secret that holds the PEM certificates.
                                 Default: ca.crt.'
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -1888,7 +1766,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: Maximum total size of responses in the bucket;
                             for the disk, use `local.capacity`. Defaults to `100Gi`.
                           maxLength: 24
@@ -1903,7 +1781,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -1912,7 +1790,7 @@ spec:
                           anyOf:
                           - enum:
                             - http(s)://HOST[:PORT][/PATH]
-                          - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                          - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           description: URL of an S3-compatible store for a cache that
                             pods share, such as `http://minio-cache.storage:9000`.
                           maxLength: 2048
@@ -1936,7 +1814,7 @@ spec:
                                     name:
                                       description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
@@ -1944,7 +1822,7 @@ spec:
                                 region:
                                   description: Signing region of the backends.
                                   maxLength: 64
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                   type: string
                               required:
                               - region
@@ -1957,7 +1835,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Memory for responses being written to the
                             disk, and again for those being written to the bucket.
                             Default: 32Mi.'
@@ -1982,14 +1860,14 @@ spec:
                                     whose name is `policy`.
                                   maxLength: 317
                                   nullable: true
-                                  pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                  pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                   type: string
                                 policy:
                                   description: The members' `cache.name`, which defaults
                                     to the name of their SidecarPolicy in the same
                                     namespace.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - policy
@@ -2007,7 +1885,7 @@ spec:
                                 that may read through the group.
                               items:
                                 maxLength: 317
-                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 type: string
                               maxItems: 64
                               type: array
@@ -2040,7 +1918,7 @@ spec:
                               - enum:
                                 - 512Ki, 10Mi, 1.5Gi...
                               - multipleOf: 1
-                                pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                                pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                               description: 'Maximum disk space, at least 1Mi. Default:
                                 1Gi.'
                               maxLength: 24
@@ -2060,7 +1938,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Maximum size of a response in the bucket.
                             Default: 4Gi.'
                           maxLength: 24
@@ -2073,7 +1951,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Minimum size of a response in the bucket.
                             Default: 1Mi.'
                           maxLength: 24
@@ -2087,7 +1965,7 @@ spec:
                             the policy's name.
                           maxLength: 63
                           nullable: true
-                          pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                          pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                           type: string
                         publicPrefixes:
                           description: Path prefixes, `/PATH` or `HOST/PATH`, that
@@ -2108,7 +1986,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Time for which a client that a backend has
                             allowed to read an object gets hits without another request
                             to a backend. Defaults to `0s`.
@@ -2119,7 +1997,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Time to wait for the store''s first byte before
                             falling back to a backend. Default: 250ms.'
                           maxLength: 32
@@ -2128,17 +2006,12 @@ spec:
                       x-kubernetes-validations:
                       - message: maxSize must be at most 4Gi, because an object is
                           stored in one piece
-                        rule: '[(has(self.maxSize) ? self.maxSize : ''4Gi'')].all(most,
-                          quantity(string(most)).compareTo(quantity(''4Gi'')) <= 0)'
+                        rule: '[(has(self.maxSize)?self.maxSize:''4Gi'')].all(most,quantity(string(most)).compareTo(quantity(''4Gi''))<=0)'
                       - message: minSize must not be larger than maxSize
-                        rule: '[(has(self.minSize) ? self.minSize : ''1Mi'')].all(least,
-                          [(has(self.maxSize) ? self.maxSize : ''4Gi'')].all(most,
-                          quantity(string(least)).compareTo(quantity(string(most)))
-                          <= 0))'
+                        rule: '[(has(self.minSize)?self.minSize:''1Mi'')].all(least,[(has(self.maxSize)?self.maxSize:''4Gi'')].all(most,quantity(string(least)).compareTo(quantity(string(most)))<=0))'
                       - message: 'endpoint, bucket and credentialsSecret belong together:
                           set all three, or none to cache only on local disk'
-                        rule: has(self.endpoint) == has(self.bucket) && has(self.bucket)
-                          == has(self.credentialsSecret)
+                        rule: has(self.endpoint)==has(self.bucket)&&has(self.bucket)==has(self.credentialsSecret)
                     downAnswer:
                       description: 'Response sent when no backend can serve a request.
                         Default: Text.'
@@ -2173,7 +2046,7 @@ spec:
                             - enum:
                               - 404, 200-299...
                             - multipleOf: 1
-                              pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                              pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                             maxLength: 7
                             maximum: 599
                             minimum: 100
@@ -2184,8 +2057,7 @@ spec:
                           x-kubernetes-validations:
                           - message: a range must be ascending, with the smaller code
                               first, as in 200-299
-                            rule: self.all(entry, [entry].all(range, string(range).size()
-                              < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                            rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                         followRedirects:
                           description: Follows up to 10 redirects to the same backend.
                           type: boolean
@@ -2212,7 +2084,7 @@ spec:
                           anyOf:
                           - enum:
                             - HOST or HOST:PORT
-                          - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                          - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                           description: Host header of the check, for servers with
                             virtual hosts. Defaults to the backend's address.
                           maxLength: 259
@@ -2233,7 +2105,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between checks of a backend. Default:
                             5s.'
                           maxLength: 32
@@ -2284,7 +2156,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
@@ -2297,12 +2169,10 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')
-                          && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                        rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: lastSitePath and host need path, because they apply
                           to HTTP checks; grpc allows host but not path
-                        rule: 'has(self.path) ? !has(self.grpc) : !has(self.lastSitePath)
-                          && (has(self.grpc) || !has(self.host))'
+                        rule: has(self.path)?!has(self.grpc):!has(self.lastSitePath)&&(has(self.grpc)||!has(self.host))
                     hostnames:
                       description: Intercepts traffic to an external host such as
                         `db.example.com` on `port`.
@@ -2320,10 +2190,10 @@ spec:
                       x-kubernetes-validations:
                       - message: 'localhost is the pod itself and cannot be captured:
                           use another name'
-                        rule: '!(''localhost'' in self)'
+                        rule: '!(''localhost''in self)'
                       - message: 'an IP address bypasses name resolution and cannot
                           be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
+                        rule: self.all(name,name.matches('[a-z-]'))
                     http2:
                       description: Stream limits, flow-control windows and keepalive
                         of HTTP/2 connections, from clients and to backends.
@@ -2340,7 +2210,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: Receive window of a client or backend connection,
                             from 64Ki to 1Gi. Defaults to `8Mi`.
                           maxLength: 24
@@ -2359,7 +2229,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Sends a keepalive PING on a backend connection
                             that has calls in flight and has been silent for this
                             long; at least 1s.
@@ -2370,7 +2240,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Closes the connection if a keepalive PING is
                             not answered within this time. Defaults to `20s`.
                           maxLength: 32
@@ -2381,7 +2251,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: Max stream receive window on client and backend
                             connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
@@ -2392,27 +2262,19 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: streamWindow must be from 64Ki to 1Gi
-                        rule: '!has(self.streamWindow) || [self.streamWindow].all(window,
-                          quantity(string(window)).compareTo(quantity(''64Ki'')) >=
-                          0 && quantity(string(window)).compareTo(quantity(''1Gi''))
-                          <= 0)'
+                        rule: '!has(self.streamWindow)||[self.streamWindow].all(window,quantity(string(window)).compareTo(quantity(''64Ki''))>=0&&quantity(string(window)).compareTo(quantity(''1Gi''))<=0)'
                       - message: connectionWindow must be from 64Ki to 1Gi
-                        rule: '!has(self.connectionWindow) || [self.connectionWindow].all(window,
-                          quantity(string(window)).compareTo(quantity(''64Ki'')) >=
-                          0 && quantity(string(window)).compareTo(quantity(''1Gi''))
-                          <= 0)'
+                        rule: '!has(self.connectionWindow)||[self.connectionWindow].all(window,quantity(string(window)).compareTo(quantity(''64Ki''))>=0&&quantity(string(window)).compareTo(quantity(''1Gi''))<=0)'
                       - message: pingInterval must be at least 1s
-                        rule: '!has(self.pingInterval) || duration(self.pingInterval)
-                          >= duration(''1s'')'
+                        rule: '!has(self.pingInterval)||duration(self.pingInterval)>=duration(''1s'')'
                       - message: pingTimeout must be greater than zero
-                        rule: '!has(self.pingTimeout) || duration(self.pingTimeout)
-                          > duration(''0s'')'
+                        rule: '!has(self.pingTimeout)||duration(self.pingTimeout)>duration(''0s'')'
                     maxBodySize:
                       anyOf:
                       - enum:
                         - 512Ki, 10Mi, 1.5Gi...
                       - multipleOf: 1
-                        pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                        pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                       description: Maximum request body size, such as `10Mi`; 0 allows
                         no body. Defaults to unlimited.
                       maxLength: 24
@@ -2423,7 +2285,7 @@ spec:
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     onClientClose:
                       description: 'How to handle a request whose client has half-closed
@@ -2439,7 +2301,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
@@ -2459,7 +2321,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Maximum duration of an ejection. Default:
                             5m.'
                           maxLength: 32
@@ -2468,10 +2330,7 @@ spec:
                       x-kubernetes-validations:
                       - message: baseEjectionTime must be longer than zero and at
                           most maxEjectionTime
-                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime
-                          : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime)
-                          ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
-                          ? self.maxEjectionTime : ''5m''))'
+                        rule: (has(self.baseEjectionTime)?self.baseEjectionTime:'30s').matches('[1-9]')&&duration((has(self.baseEjectionTime)?self.baseEjectionTime:'30s'))<=duration((has(self.maxEjectionTime)?self.maxEjectionTime:'5m'))
                     port:
                       description: Port to listen on.
                       maximum: 65535
@@ -2481,7 +2340,7 @@ spec:
                       x-kubernetes-validations:
                       - message: 'port must not be 15470, where the sidecar serves
                           /live, /ready and /metrics: choose another'
-                        rule: self != 15470
+                        rule: self!=15470
                     proxyProtocol:
                       description: PROXY protocol settings.
                       properties:
@@ -2518,7 +2377,7 @@ spec:
                             anyOf:
                             - enum:
                               - 1500ms, 5s, 1h30m...
-                            - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                            - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                             description: 'Period that `requests` applies to. Default:
                               1s.'
                             maxLength: 32
@@ -2544,14 +2403,12 @@ spec:
                         x-kubernetes-validations:
                         - message: name must consist of lower-case letters, digits
                             and dashes
-                          rule: self.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                          rule: self.name.matches('^[a-z0-9]+(-+[a-z0-9]+)*$')
                         - message: 'scope: Header needs header, and header needs scope:
                             Header'
-                          rule: '((has(self.scope) ? self.scope : ''Listener'') ==
-                            ''Header'') == has(self.header)'
+                          rule: ((has(self.scope)?self.scope:'Listener')=='Header')==has(self.header)
                         - message: per must be longer than zero, and at most 24h
-                          rule: 'duration((has(self.per) ? self.per : ''1s'')) > duration(''0s'')
-                            && duration((has(self.per) ? self.per : ''1s'')) <= duration(''24h'')'
+                          rule: duration((has(self.per)?self.per:'1s'))>duration('0s')&&duration((has(self.per)?self.per:'1s'))<=duration('24h')
                       maxItems: 8
                       nullable: true
                       type: array
@@ -2573,7 +2430,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Minimum delay before a retry. Defaults to no
                             delay.
                           maxLength: 32
@@ -2650,21 +2507,15 @@ spec:
                                   type: boolean
                                 filters:
                                   description: Filters for the requests that are assigned
-                                    to this entry.
+                                    to this entry. See the policy reference.
                                   items:
                                     properties:
                                       cors:
-                                        description: Allows cross-origin requests
-                                          from browsers.
                                         nullable: true
                                         properties:
                                           allowCredentials:
-                                            description: Allows requests with cookies
-                                              or other credentials.
                                             type: boolean
                                           allowHeaders:
-                                            description: Allowed request headers,
-                                              or `*` for all.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2673,8 +2524,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowMethods:
-                                            description: Allowed methods besides GET,
-                                              HEAD and POST, or `*` for all.
                                             items:
                                               maxLength: 32
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2683,19 +2532,14 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowOrigins:
-                                            description: Allowed origins, such as
-                                              `https://shop.example.com` or `https://*.example.com`,
-                                              or `*` for all.
                                             items:
                                               maxLength: 253
-                                              pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
+                                              pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:\d{1,5})?)$
                                               type: string
                                             maxItems: 64
                                             type: array
                                             x-kubernetes-list-type: set
                                           exposeHeaders:
-                                            description: Response headers that scripts
-                                              may read, or `*` for all.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2704,28 +2548,20 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           maxAge:
-                                            description: Seconds for which a browser
-                                              may cache the result of a preflight
-                                              request. Defaults to `5`.
                                             minimum: 1
                                             type: integer
                                         type: object
                                       requestHeaderModifier:
-                                        description: Modifies request headers.
                                         nullable: true
                                         properties:
                                           add:
-                                            description: Headers to append to existing
-                                              values.
                                             items:
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2739,7 +2575,6 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
-                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2748,17 +2583,13 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
-                                            description: Headers to set, replacing
-                                              existing values.
                                             items:
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2773,31 +2604,20 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       requestMirror:
-                                        description: Mirrors requests to another site.
                                         nullable: true
                                         properties:
                                           backendRef:
-                                            description: The site or Service to mirror
-                                              to.
                                             properties:
                                               name:
-                                                description: Name of the site, or
-                                                  of a Service if `port` is set.
                                                 maxLength: 63
                                                 minLength: 1
                                                 type: string
                                               namespace:
-                                                description: Namespace of the Service.
-                                                  Defaults to the namespace of the
-                                                  listener's `service`, or else of
-                                                  the policy.
                                                 maxLength: 63
                                                 minLength: 1
                                                 nullable: true
                                                 type: string
                                               port:
-                                                description: Port number of the Service
-                                                  (policies only).
                                                 maximum: 65535
                                                 minimum: 1
                                                 nullable: true
@@ -2806,22 +2626,15 @@ spec:
                                             - name
                                             type: object
                                           credentials:
-                                            description: Keeps `Authorization` and
-                                              `Cookie` in mirrored requests.
                                             type: boolean
                                           fraction:
-                                            description: Fraction of requests to mirror,
-                                              for finer control than `percent`.
                                             nullable: true
                                             properties:
                                               denominator:
-                                                description: Denominator of the fraction.
-                                                  Defaults to `100`.
                                                 maximum: 1000000
                                                 minimum: 1
                                                 type: integer
                                               numerator:
-                                                description: Numerator of the fraction.
                                                 maximum: 1000000
                                                 minimum: 0
                                                 type: integer
@@ -2829,8 +2642,6 @@ spec:
                                             - numerator
                                             type: object
                                           percent:
-                                            description: Percentage of requests to
-                                              mirror. Defaults to `100`.
                                             maximum: 100
                                             minimum: 0
                                             nullable: true
@@ -2839,19 +2650,14 @@ spec:
                                         - backendRef
                                         type: object
                                       requestRedirect:
-                                        description: Responds with a redirect.
                                         nullable: true
                                         properties:
                                           hostname:
-                                            description: Host name to redirect to,
-                                              without a port. Defaults to the request's
-                                              host.
                                             maxLength: 253
                                             nullable: true
-                                            pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                            pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                             type: string
                                           path:
-                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
@@ -2859,7 +2665,6 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
-                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
@@ -2868,15 +2673,10 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
-                                                description: Replaces the matched
-                                                  prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
                                               type:
-                                                description: Whether to replace the
-                                                  entire path or only the matched
-                                                  prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -2885,16 +2685,11 @@ spec:
                                             - type
                                             type: object
                                           port:
-                                            description: Port to redirect to. Defaults
-                                              to the port of `scheme` if that is set,
-                                              or else the request's port.
                                             maximum: 65535
                                             minimum: 1
                                             nullable: true
                                             type: integer
                                           scheme:
-                                            description: Scheme to redirect to. Defaults
-                                              to the request's scheme.
                                             enum:
                                             - http
                                             - https
@@ -2902,8 +2697,6 @@ spec:
                                             nullable: true
                                             type: string
                                           statusCode:
-                                            description: Status code of the redirect.
-                                              Defaults to `302`.
                                             enum:
                                             - 301
                                             - 302
@@ -2915,21 +2708,16 @@ spec:
                                             type: integer
                                         type: object
                                       responseHeaderModifier:
-                                        description: Modifies response headers.
                                         nullable: true
                                         properties:
                                           add:
-                                            description: Headers to append to existing
-                                              values.
                                             items:
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2943,7 +2731,6 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
-                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -2952,17 +2739,13 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
-                                            description: Headers to set, replacing
-                                              existing values.
                                             items:
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   pattern: ^[^\x00-\x1F\x7F]+$
                                                   type: string
@@ -2977,7 +2760,6 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       type:
-                                        description: Type of the filter.
                                         enum:
                                         - RequestHeaderModifier
                                         - ResponseHeaderModifier
@@ -2987,18 +2769,14 @@ spec:
                                         - CORS
                                         type: string
                                       urlRewrite:
-                                        description: Rewrites the URL sent to the
-                                          backend.
                                         nullable: true
                                         properties:
                                           hostname:
-                                            description: Replaces the `Host` header.
                                             maxLength: 253
                                             nullable: true
-                                            pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                            pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                             type: string
                                           path:
-                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
@@ -3006,7 +2784,6 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
-                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
@@ -3015,15 +2792,10 @@ spec:
                                                 - enum:
                                                   - a path that starts with /
                                                 - pattern: ^/[!$-;=@-~]*$
-                                                description: Replaces the matched
-                                                  prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 type: string
                                               type:
-                                                description: Whether to replace the
-                                                  entire path or only the matched
-                                                  prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -3110,7 +2882,7 @@ spec:
                                         or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
-                                        pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
+                                        pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:\d{1,5})?)$
                                         type: string
                                       maxItems: 64
                                       type: array
@@ -3197,10 +2969,7 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot
                                       be changed, nor can Host: use URLRewrite for
                                       Host'
-                                    rule: '[has(self.set) ? self.set.map(h, h.name)
-                                      : [], has(self.add) ? self.add.map(h, h.name)
-                                      : [], has(self.remove) ? self.remove : []].all(names,
-                                      names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
+                                    rule: '[has(self.set)?self.set.map(h,h.name):[],has(self.add)?self.add.map(h,h.name):[],has(self.remove)?self.remove:[]].all(names,names.all(n,!n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
                                   description: Mirrors requests to another site.
                                   nullable: true
@@ -3267,12 +3036,10 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: only one of percent and fraction is allowed
-                                    rule: '!has(self.percent) || !has(self.fraction)'
+                                    rule: '!has(self.percent)||!has(self.fraction)'
                                   - message: 'fraction must not be more than 1: lower
                                       numerator, or raise denominator'
-                                    rule: '!has(self.fraction) || self.fraction.numerator
-                                      <= (has(self.fraction.denominator) ? self.fraction.denominator
-                                      : 100)'
+                                    rule: '!has(self.fraction)||self.fraction.numerator<=(has(self.fraction.denominator)?self.fraction.denominator:100)'
                                 requestRedirect:
                                   description: Responds with a redirect.
                                   nullable: true
@@ -3282,7 +3049,7 @@ spec:
                                         a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
-                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       type: string
                                     path:
                                       description: Replacement path.
@@ -3320,9 +3087,7 @@ spec:
                                       x-kubernetes-validations:
                                       - message: path must set exactly the field that
                                           matches its type
-                                        rule: has(self.replaceFullPath) == (self.type
-                                          == 'ReplaceFullPath') && has(self.replacePrefixMatch)
-                                          == (self.type == 'ReplacePrefixMatch')
+                                        rule: has(self.replaceFullPath)==(self.type=='ReplaceFullPath')&&has(self.replacePrefixMatch)==(self.type=='ReplacePrefixMatch')
                                     port:
                                       description: Port to redirect to. Defaults to
                                         the port of `scheme` if that is set, or else
@@ -3354,20 +3119,18 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
-                                  description: Modifies response headers.
+                                  description: Modifies response headers. See the
+                                    policy reference.
                                   nullable: true
                                   properties:
                                     add:
-                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -3381,7 +3144,6 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
-                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -3390,17 +3152,13 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
-                                      description: Headers to set, replacing existing
-                                        values.
                                       items:
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -3418,10 +3176,7 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot
                                       be changed, nor can Host: use URLRewrite for
                                       Host'
-                                    rule: '[has(self.set) ? self.set.map(h, h.name)
-                                      : [], has(self.add) ? self.add.map(h, h.name)
-                                      : [], has(self.remove) ? self.remove : []].all(names,
-                                      names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
+                                    rule: '[has(self.set)?self.set.map(h,h.name):[],has(self.add)?self.add.map(h,h.name):[],has(self.remove)?self.remove:[]].all(names,names.all(n,!n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
                                   description: Type of the filter.
                                   enum:
@@ -3440,7 +3195,7 @@ spec:
                                       description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
-                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       type: string
                                     path:
                                       description: Replacement path.
@@ -3478,9 +3233,7 @@ spec:
                                       x-kubernetes-validations:
                                       - message: path must set exactly the field that
                                           matches its type
-                                        rule: has(self.replaceFullPath) == (self.type
-                                          == 'ReplaceFullPath') && has(self.replacePrefixMatch)
-                                          == (self.type == 'ReplacePrefixMatch')
+                                        rule: has(self.replaceFullPath)==(self.type=='ReplaceFullPath')&&has(self.replacePrefixMatch)==(self.type=='ReplacePrefixMatch')
                                   type: object
                               required:
                               - type
@@ -3488,13 +3241,7 @@ spec:
                               x-kubernetes-validations:
                               - message: a filter must set exactly the field that
                                   matches its type
-                                rule: has(self.requestHeaderModifier) == (self.type
-                                  == 'RequestHeaderModifier') && has(self.responseHeaderModifier)
-                                  == (self.type == 'ResponseHeaderModifier') && has(self.requestRedirect)
-                                  == (self.type == 'RequestRedirect') && has(self.urlRewrite)
-                                  == (self.type == 'URLRewrite') && has(self.requestMirror)
-                                  == (self.type == 'RequestMirror') && has(self.cors)
-                                  == (self.type == 'CORS')
+                                rule: has(self.requestHeaderModifier)==(self.type=='RequestHeaderModifier')&&has(self.responseHeaderModifier)==(self.type=='ResponseHeaderModifier')&&has(self.requestRedirect)==(self.type=='RequestRedirect')&&has(self.urlRewrite)==(self.type=='URLRewrite')&&has(self.requestMirror)==(self.type=='RequestMirror')&&has(self.cors)==(self.type=='CORS')
                             maxItems: 8
                             minItems: 1
                             type: array
@@ -3539,8 +3286,7 @@ spec:
                                     x-kubernetes-validations:
                                     - message: value must be a regular expression
                                         in RE2 syntax
-                                      rule: '!has(self.type) || self.type != ''RegularExpression''
-                                        || (''''.matches(self.value) ? true : true)'
+                                      rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
                                   type: array
                                   x-kubernetes-list-map-keys:
@@ -3584,33 +3330,25 @@ spec:
                                   x-kubernetes-validations:
                                   - message: value must be a path that begins with
                                       /, without //, /../, query or fragment
-                                    rule: (has(self.type) && self.type == 'RegularExpression')
-                                      || !has(self.value) || (self.value.startsWith('/')
-                                      && !self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
+                                    rule: (has(self.type)&&self.type=='RegularExpression')||!has(self.value)||(self.value.startsWith('/')&&!self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
                                   - message: value must be a regular expression in
                                       RE2 syntax
-                                    rule: '!has(self.type) || self.type != ''RegularExpression''
-                                      || !has(self.value) || (''''.matches(self.value)
-                                      ? true : true)'
+                                    rule: '!has(self.type)||self.type!=''RegularExpression''||!has(self.value)||(''''.matches(self.value)?true:true)'
                                 queryParams:
-                                  description: Query parameters to match.
+                                  description: Query parameters to match. See the
+                                    policy reference.
                                   items:
                                     properties:
                                       name:
-                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
-                                        description: How to compare the value. Defaults
-                                          to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
-                                        description: Value or regular expression to
-                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -3621,8 +3359,7 @@ spec:
                                     x-kubernetes-validations:
                                     - message: value must be a regular expression
                                         in RE2 syntax
-                                      rule: '!has(self.type) || self.type != ''RegularExpression''
-                                        || (''''.matches(self.value) ? true : true)'
+                                      rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
                                   type: array
                                   x-kubernetes-list-map-keys:
@@ -3662,7 +3399,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Minimum delay before a retry. Defaults
                                   to no delay.
                                 maxLength: 32
@@ -3728,7 +3465,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
@@ -3788,8 +3525,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: exactly one of user, header and cookie is required
-                              rule: 'has(self.user) ? !has(self.header) && !has(self.cookie)
-                                : has(self.header) != has(self.cookie)'
+                              rule: has(self.user)?!has(self.header)&&!has(self.cookie):has(self.header)!=has(self.cookie)
                           timeouts:
                             description: Timeouts for this route, overriding the listener's.
                             properties:
@@ -3797,7 +3533,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Per-try timeout, until the end of the
                                   response.
                                 maxLength: 32
@@ -3807,7 +3543,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Timeout for the entire request, including
                                   retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
@@ -3820,28 +3556,18 @@ spec:
                         x-kubernetes-validations:
                         - message: 'backendRefs cannot be used with a RequestRedirect,
                             which sends nothing to backends: remove one of them'
-                          rule: '!has(self.filters) || !self.filters.exists(f, f.type
-                            == ''RequestRedirect'') || !has(self.backendRefs)'
+                          rule: '!has(self.filters)||!self.filters.exists(f,f.type==''RequestRedirect'')||!has(self.backendRefs)'
                         - message: 'a route must not have two filters of the same
                             type: merge them into one'
-                          rule: '!has(self.filters) || [''RequestHeaderModifier'',
-                            ''ResponseHeaderModifier'', ''RequestRedirect'', ''URLRewrite'',
-                            ''CORS''].all(t, self.filters.filter(f, f.type == t).size()
-                            < 2)'
+                          rule: '!has(self.filters)||[''RequestHeaderModifier'',''ResponseHeaderModifier'',''RequestRedirect'',''URLRewrite'',''CORS''].all(t,self.filters.filter(f,f.type==t).size()<2)'
                         - message: 'a redirected request reaches no backend, and must
                             be neither rewritten nor mirrored: remove one of the two
                             filters'
-                          rule: '!has(self.filters) || !(self.filters.exists(f, f.type
-                            == ''RequestRedirect'') && self.filters.exists(f, f.type
-                            in [''URLRewrite'', ''RequestMirror'']))'
+                          rule: '!has(self.filters)||!(self.filters.exists(f,f.type==''RequestRedirect'')&&self.filters.exists(f,f.type
+                            in[''URLRewrite'',''RequestMirror'']))'
                         - message: replacePrefixMatch needs matches of type PathPrefix,
                             because it replaces the matched prefix
-                          rule: '!has(self.filters) || !self.filters.exists(f, (has(f.urlRewrite)
-                            && has(f.urlRewrite.path) && has(f.urlRewrite.path.replacePrefixMatch))
-                            || (has(f.requestRedirect) && has(f.requestRedirect.path)
-                            && has(f.requestRedirect.path.replacePrefixMatch))) ||
-                            !has(self.matches) || self.matches.all(m, !has(m.path)
-                            || !has(m.path.type) || m.path.type == ''PathPrefix'')'
+                          rule: '!has(self.filters)||!self.filters.exists(f,(has(f.urlRewrite)&&has(f.urlRewrite.path)&&has(f.urlRewrite.path.replacePrefixMatch))||(has(f.requestRedirect)&&has(f.requestRedirect.path)&&has(f.requestRedirect.path.replacePrefixMatch)))||!has(self.matches)||self.matches.all(m,!has(m.path)||!has(m.path.type)||m.path.type==''PathPrefix'')'
                       maxItems: 16
                       minItems: 1
                       type: array
@@ -3857,7 +3583,7 @@ spec:
                           anyOf:
                           - enum:
                             - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           description: Name of the Service, such as `api`, without
                             its namespace or domain.
                           maxLength: 63
@@ -3867,7 +3593,7 @@ spec:
                             namespace.
                           maxLength: 63
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         port:
                           anyOf:
@@ -3879,7 +3605,7 @@ spec:
                           maximum: 65535
                           minimum: 1
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           x-kubernetes-int-or-string: true
                       required:
                       - name
@@ -3934,7 +3660,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - HOST or HOST:PORT
-                                  - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                                  - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                                   maxLength: 259
                                   type: string
                                 maxItems: 16
@@ -3950,7 +3676,7 @@ spec:
                                   name:
                                     description: Name of the Secret.
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
@@ -3958,13 +3684,13 @@ spec:
                               region:
                                 description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               service:
                                 description: 'Signing name of the AWS service, such
                                   as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               unsignedPayload:
                                 description: Leaves S3 request bodies unsigned on
@@ -3985,45 +3711,27 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000
                                         or [fd00::1]:9000, or unix:/run/app.sock;
                                         for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than
                                         one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the
                                         smaller number first as in {1...4}, and expand
                                         to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in
                                         [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -4044,7 +3752,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
@@ -4063,7 +3771,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       description: Maximum time between lookups, regardless
                                         of the TTL. Defaults to `5m`.
                                       maxLength: 32
@@ -4075,8 +3783,7 @@ spec:
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records,
                                       and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   description: The endpoints of a Kubernetes Service.
                                   nullable: true
@@ -4086,7 +3793,7 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own
                                           field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       description: Name of the Service, such as `api`,
                                         without its namespace or domain.
                                       maxLength: 63
@@ -4096,7 +3803,7 @@ spec:
                                         to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
@@ -4109,7 +3816,7 @@ spec:
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -4125,8 +3832,7 @@ spec:
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns
                                   is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 16
                             minItems: 1
                             type: array
@@ -4134,7 +3840,7 @@ spec:
                             anyOf:
                             - enum:
                               - HOST or HOST:PORT
-                            - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                            - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                             description: Overrides the `Host` header in requests and
                               health checks.
                             maxLength: 259
@@ -4143,7 +3849,7 @@ spec:
                           name:
                             description: Name of the site in logs, metrics and errors.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                           onlyByRoute:
                             description: Excludes the site from the failover order,
@@ -4193,12 +3899,12 @@ spec:
                                     description: 'Key in the Secret that holds the
                                       PEM certificates. Default: ca.crt.'
                                     maxLength: 253
-                                    pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                    pattern: ^[-\w][-.\w]*$
                                     type: string
                                   name:
                                     description: Name of the Secret.
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
@@ -4211,7 +3917,7 @@ spec:
                                   name:
                                     description: Name of the Secret.
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
@@ -4238,7 +3944,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - NAMESPACE/ACCOUNT
-                                      - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                      - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                       maxLength: 317
                                       type: string
                                     maxItems: 64
@@ -4270,22 +3976,18 @@ spec:
                                   a static address.
                                 maxLength: 253
                                 nullable: true
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 type: string
                             type: object
                             x-kubernetes-validations:
                             - message: 'caSecret cannot be used with insecureSkipVerify,
                                 which disables verification: remove one of them'
-                              rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                : false) || !has(self.caSecret)'
+                              rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                             - message: minVersion must not be newer than maxVersion
-                              rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                || self.minVersion <= self.maxVersion'
+                              rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                             - message: 'identity cannot be used with caSecret, clientCertificateSecret
                                 or insecureSkipVerify: remove them'
-                              rule: '!has(self.identity) || !(has(self.caSecret) ||
-                                has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                ? self.insecureSkipVerify : false))'
+                              rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                         required:
                         - backends
                         - name
@@ -4293,8 +3995,7 @@ spec:
                         x-kubernetes-validations:
                         - message: tls.identity.accounts is required for backends
                             given by addresses or dns
-                          rule: '!has(self.tls) || !has(self.tls.identity) || has(self.tls.identity.accounts)
-                            || self.backends.all(b, has(b.service))'
+                          rule: '!has(self.tls)||!has(self.tls.identity)||has(self.tls.identity.accounts)||self.backends.all(b,has(b.service))'
                       maxItems: 8
                       minItems: 1
                       type: array
@@ -4305,7 +4006,7 @@ spec:
                       anyOf:
                       - enum:
                         - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                       description: Time over which a new or recovered backend ramps
                         up from 10% to its full share of requests.
                       maxLength: 32
@@ -4318,7 +4019,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for connecting to a backend, including
                             TLS. Default: 2s.'
                           maxLength: 32
@@ -4327,7 +4028,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Time to wait for the response to a GET or HEAD
                             before it may be retried on another backend.
                           maxLength: 32
@@ -4336,7 +4037,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Fails a request that makes no progress in
                             either direction for this long. Default: 5m.'
                           maxLength: 32
@@ -4345,7 +4046,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'How long an idle backend connection is kept
                             open. Default: 3s.'
                           maxLength: 32
@@ -4354,7 +4055,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Timeout for the entire request, including retries
                             and bodies. Defaults to no timeout.
                           maxLength: 32
@@ -4364,10 +4065,7 @@ spec:
                       x-kubernetes-validations:
                       - message: connect, firstByte, idle and total must be longer
                           than zero
-                        rule: '[(has(self.connect) ? self.connect : ''2s''), (has(self.firstByte)
-                          ? self.firstByte : ''5s''), (has(self.idle) ? self.idle
-                          : ''5m'')].all(limit, limit.matches(''[1-9]'')) && (!has(self.total)
-                          || self.total.matches(''[1-9]''))'
+                        rule: '[(has(self.connect)?self.connect:''2s''),(has(self.firstByte)?self.firstByte:''5s''),(has(self.idle)?self.idle:''5m'')].all(limit,limit.matches(''[1-9]''))&&(!has(self.total)||self.total.matches(''[1-9]''))'
                     tls:
                       allOf:
                       - anyOf:
@@ -4399,7 +4097,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -4423,12 +4121,12 @@ spec:
                                   description: 'Key in the Secret that holds the PEM
                                     certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -4448,7 +4146,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 maxLength: 317
                                 type: string
                               maxItems: 64
@@ -4473,7 +4171,7 @@ spec:
                                 in the certificate.
                               items:
                                 maxLength: 253
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 type: string
                               maxItems: 16
                               minItems: 1
@@ -4485,11 +4183,10 @@ spec:
                       x-kubernetes-validations:
                       - message: exactly one of certificateSecret, selfSigned and
                           identity is required
-                        rule: '[has(self.certificateSecret), has(self.selfSigned),
-                          has(self.identity)].exists_one(set, set)'
+                        rule: '[has(self.certificateSecret),has(self.selfSigned),has(self.identity)].exists_one(set,set)'
                       - message: 'clientCa cannot be used with identity, whose accounts
                           define the allowed clients: remove clientCa'
-                        rule: '!has(self.identity) || !has(self.clientCa)'
+                        rule: '!has(self.identity)||!has(self.clientCa)'
                     tracing:
                       description: Traces each request using W3C Trace Context.
                       nullable: true
@@ -4508,12 +4205,12 @@ spec:
                                   description: 'Key in the Secret that holds the headers.
                                     Default: headers.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -4527,57 +4224,42 @@ spec:
                             tls:
                               description: TLS settings for an HTTPS URL. Defaults
                                 to the system trust store (the Mozilla root CAs in
-                                the sidecar image).
+                                the sidecar image). See the policy reference.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 identity:
-                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: 'ServiceAccounts that backends
-                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
-                                        Defaults to all accounts in the Services''
-                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
                                           - NAMESPACE/ACCOUNT
-                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                         maxLength: 317
                                         type: string
                                       maxItems: 64
@@ -4586,50 +4268,37 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. Default:
-                                    false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: Name to verify in the server's certificate
-                                    and send as SNI. Defaults to the server's DNS
-                                    name, `NAME.NAMESPACE.svc` for a Service, or the
-                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
-                                  pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                  pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                   type: string
                               type: object
                               x-kubernetes-validations:
                               - message: 'caSecret cannot be used with insecureSkipVerify,
                                   which disables verification: remove one of them'
-                                rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                  : false) || !has(self.caSecret)'
+                                rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                               - message: minVersion must not be newer than maxVersion
-                                rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                  || self.minVersion <= self.maxVersion'
+                                rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret
                                   or insecureSkipVerify: remove them'
-                                rule: '!has(self.identity) || !(has(self.caSecret)
-                                  || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                  ? self.insecureSkipVerify : false))'
+                                rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                             url:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: URL of the collector's traces endpoint,
                                 such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
@@ -4639,10 +4308,10 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: tls needs an https URL
-                            rule: '!has(self.tls) || self.url.startsWith(''https://'')'
+                            rule: '!has(self.tls)||self.url.startsWith(''https://'')'
                           - message: 'tls.identity is only for backends of sites and
                               TCP listeners: remove it'
-                            rule: '!has(self.tls) || !has(self.tls.identity)'
+                            rule: '!has(self.tls)||!has(self.tls.identity)'
                         sampleOneIn:
                           description: 'Samples one in this many new traces, chosen
                             at random. Default: 1.'
@@ -4665,7 +4334,7 @@ spec:
                         anyOf:
                         - enum:
                           - 10.0.0.0/8, fd00::/8, 192.0.2.1...
-                        - pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                        - pattern: ^(((25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})(/(3[0-2]|[12]?\d))?|((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)(/(12[0-8]|1[01]\d|[1-9]?\d))?)$
                         maxLength: 43
                         type: string
                       maxItems: 32
@@ -4677,54 +4346,34 @@ spec:
                   x-kubernetes-validations:
                   - message: 'balance: HeaderHash needs hashHeader, and hashHeader
                       needs balance: HeaderHash'
-                    rule: '((has(self.balance) ? self.balance : ''LeastRequest'')
-                      == ''HeaderHash'') == has(self.hashHeader)'
+                    rule: ((has(self.balance)?self.balance:'LeastRequest')=='HeaderHash')==has(self.hashHeader)
                   - message: port is required, unless address is a Unix socket, which
                       has none
-                    rule: 'has(self.service) || has(self.port) != (has(self.address)
-                      ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
+                    rule: has(self.service)||has(self.port)!=(has(self.address)?self.address:'127.0.0.1').startsWith('unix:')
                   - message: 'address cannot be set with service or hostnames, because
                       it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address)
-                      ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                    rule: '!(has(self.service)||has(self.hostnames))||(has(self.address)?self.address:''127.0.0.1'')==''127.0.0.1'''
                   - message: 'a listener with service uses that Service''s names and
                       port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                    rule: '!has(self.service)||!(has(self.hostnames)||has(self.port))'
                   - message: backends or sites is required unless service or hostnames
                       is set
-                    rule: has(self.backends) || has(self.sites) || has(self.service)
-                      || has(self.hostnames)
+                    rule: has(self.backends)||has(self.sites)||has(self.service)||has(self.hostnames)
                   - message: 'backends cannot be combined with sites: move the backends
                       into a site'
-                    rule: '!has(self.backends) || !has(self.sites)'
+                    rule: '!has(self.backends)||!has(self.sites)'
                   - message: authentication.clientCertificates needs tls.clientCa
                       or tls.identity
-                    rule: '!has(self.authentication) || !(has(self.authentication.clientCertificates)
-                      ? self.authentication.clientCertificates : false) || (has(self.tls)
-                      && (has(self.tls.clientCa) || has(self.tls.identity)))'
+                    rule: '!has(self.authentication)||!(has(self.authentication.clientCertificates)?self.authentication.clientCertificates:false)||(has(self.tls)&&(has(self.tls.clientCa)||has(self.tls.identity)))'
                   - message: 'a rate limit with scope: User needs authentication that
                       identifies users: add it, or set external.responseHeaders'
-                    rule: '!has(self.rateLimits) || self.rateLimits.all(l, (has(l.scope)
-                      ? l.scope : ''Listener'') != ''User'') || (has(self.authentication)
-                      && (has(self.authentication.apiKeys) || has(self.authentication.jwt)
-                      || has(self.authentication.basic) || has(self.authentication.oidc)
-                      || (has(self.authentication.clientCertificates) ? self.authentication.clientCertificates
-                      : false) || (has(self.authentication.external) && has(self.authentication.external.responseHeaders)
-                      && self.authentication.external.responseHeaders.size() > 0)))'
+                    rule: '!has(self.rateLimits)||self.rateLimits.all(l,(has(l.scope)?l.scope:''Listener'')!=''User'')||(has(self.authentication)&&(has(self.authentication.apiKeys)||has(self.authentication.jwt)||has(self.authentication.basic)||has(self.authentication.oidc)||(has(self.authentication.clientCertificates)?self.authentication.clientCertificates:false)||(has(self.authentication.external)&&has(self.authentication.external.responseHeaders)&&self.authentication.external.responseHeaders.size()>0)))'
                   - message: 'a route with splitBy.user needs authentication that
                       identifies users: add it, or set external.responseHeaders'
-                    rule: '!has(self.routes) || !self.routes.exists(r, has(r.splitBy)
-                      && has(r.splitBy.user)) || (has(self.authentication) && (has(self.authentication.apiKeys)
-                      || has(self.authentication.jwt) || has(self.authentication.basic)
-                      || has(self.authentication.oidc) || (has(self.authentication.clientCertificates)
-                      ? self.authentication.clientCertificates : false) || (has(self.authentication.external)
-                      && has(self.authentication.external.responseHeaders) && self.authentication.external.responseHeaders.size()
-                      > 0)))'
+                    rule: '!has(self.routes)||!self.routes.exists(r,has(r.splitBy)&&has(r.splitBy.user))||(has(self.authentication)&&(has(self.authentication.apiKeys)||has(self.authentication.jwt)||has(self.authentication.basic)||has(self.authentication.oidc)||(has(self.authentication.clientCertificates)?self.authentication.clientCertificates:false)||(has(self.authentication.external)&&has(self.authentication.external.responseHeaders)&&self.authentication.external.responseHeaders.size()>0)))'
                   - message: each of a route's backendRefs must name one of the listener's
                       sites, or a Service with its port
-                    rule: '!has(self.routes) || self.routes.all(r, !has(r.backendRefs)
-                      || r.backendRefs.all(b, has(b.port) || (!has(b.__namespace__)
-                      && has(self.sites) && self.sites.exists(s, s.name == b.name))))'
+                    rule: '!has(self.routes)||self.routes.all(r,!has(r.backendRefs)||r.backendRefs.all(b,has(b.port)||(!has(b.__namespace__)&&has(self.sites)&&self.sites.exists(s,s.name==b.name))))'
                 maxItems: 16
                 type: array
                 x-kubernetes-list-map-keys:
@@ -4733,19 +4382,10 @@ spec:
                 x-kubernetes-validations:
                 - message: 'two listeners must not have the same address and port:
                     change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b,
-                    !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port)
-                    ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'')
-                    == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address)
-                    ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address)
-                    ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address)
-                    ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address :
-                    ''127.0.0.1''))))'
+                  rule: self.all(a,has(a.service)||has(a.hostnames)||self.exists_one(b,!has(b.service)&&!has(b.hostnames)&&(has(a.port)&&has(b.port)?a.port==b.port&&((has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1')||(has(a.address)?a.address:'127.0.0.1')in['0.0.0.0','::']||(has(b.address)?b.address:'127.0.0.1')in['0.0.0.0','::']):(has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1'))))
                 - message: 'two listeners must not capture the same name and port:
                     remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service)
-                    && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
-                    has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+                  rule: self.all(a,(!has(a.service)||self.exists_one(b,has(b.service)&&a.service==b.service))&&(!has(a.hostnames)||self.exists_one(b,has(b.hostnames)&&a.port==b.port&&a.hostnames==b.hostnames)))
               injection:
                 default:
                   drainTimeout: 30s
@@ -4761,7 +4401,7 @@ spec:
                     anyOf:
                     - enum:
                       - 1500ms, 5s, 1h30m...
-                    - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                     default: 30s
                     description: Time allowed for in-flight requests to finish when
                       the pod is terminating.
@@ -4772,7 +4412,7 @@ spec:
                       image (the chart value `sidecarImage`).
                     maxLength: 512
                     nullable: true
-                    pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
+                    pattern: ^[A-Za-z0-9][\w.:/@-]*$
                     type: string
                   imagePullPolicy:
                     description: Pull policy of the sidecar image. Defaults to the
@@ -4790,7 +4430,7 @@ spec:
                         name:
                           description: Name of the Secret in the pod's namespace.
                           maxLength: 253
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                          pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                           type: string
                       required:
                       - name
@@ -4802,31 +4442,26 @@ spec:
                     x-kubernetes-list-type: map
                   livenessProbe:
                     description: Timings of the liveness probe. Defaults to a period
-                      of 10 seconds, a timeout of 5 seconds and 3 failures.
+                      of 10 seconds, a timeout of 5 seconds and 3 failures. See the
+                      policy reference.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the
-                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the
-                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -4886,7 +4521,7 @@ spec:
                         anyOf:
                         - enum:
                           - http(s)://HOST[:PORT][/PATH]
-                        - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                        - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                         description: URL of a proxy that needs no credentials, such
                           as `http://proxy.example.com:3128`.
                         maxLength: 2048
@@ -4901,12 +4536,12 @@ spec:
                             default: url
                             description: Key in the Secret that holds the URL.
                             maxLength: 253
-                            pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                            pattern: ^[-\w][-.\w]*$
                             type: string
                           name:
                             description: Name of the Secret.
                             maxLength: 253
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                             type: string
                         required:
                         - name
@@ -4914,7 +4549,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: exactly one of url and urlSecret is required
-                      rule: has(self.url) != has(self.urlSecret)
+                      rule: has(self.url)!=has(self.urlSecret)
                   resources:
                     default:
                       limits: {}
@@ -4932,7 +4567,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -4945,7 +4580,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -4958,7 +4593,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -4977,7 +4612,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -4990,7 +4625,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -5003,7 +4638,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -5016,19 +4651,13 @@ spec:
                     x-kubernetes-validations:
                     - message: 'requests.cpu must not be more than limits.cpu: raise
                         the limit or lower the request'
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.cpu)
-                        || !has(self.limits.cpu) || quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu)))
-                        <= 0'
+                      rule: '!has(self.requests)||!has(self.limits)||!has(self.requests.cpu)||!has(self.limits.cpu)||quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu)))<=0'
                     - message: 'requests.memory must not be more than limits.memory:
                         raise the limit or lower the request'
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.memory)
-                        || !has(self.limits.memory) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory)))
-                        <= 0'
+                      rule: '!has(self.requests)||!has(self.limits)||!has(self.requests.memory)||!has(self.limits.memory)||quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory)))<=0'
                     - message: 'requests.ephemeral-storage must not be more than limits.ephemeral-storage:
                         raise the limit or lower the request'
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage)
-                        || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage)))
-                        <= 0'
+                      rule: '!has(self.requests)||!has(self.limits)||!has(self.requests.ephemeral__dash__storage)||!has(self.limits.ephemeral__dash__storage)||quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage)))<=0'
                   rollout:
                     description: Rolls out a new image, from the policy or the operator,
                       to a fraction of new pods first.
@@ -5039,13 +4668,13 @@ spec:
                           even after a halted rollout.
                         maxLength: 512
                         nullable: true
-                        pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
+                        pattern: ^[A-Za-z0-9][\w.:/@-]*$
                         type: string
                       canary:
                         anyOf:
                         - enum:
                           - 1% to 100%
-                        - pattern: ^([1-9][0-9]?|100)%$
+                        - pattern: ^([1-9]\d?|100)%$
                         default: 10%
                         description: Percentage of new pods that get the new image
                           first.
@@ -5063,7 +4692,7 @@ spec:
                         anyOf:
                         - enum:
                           - 1500ms, 5s, 1h30m...
-                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                         default: 10m
                         description: How long the first canary pod must run before
                           all new pods get the image.
@@ -5078,31 +4707,26 @@ spec:
                     type: integer
                   startupProbe:
                     description: Timings of the startup probe. Defaults to a period
-                      of 1 second, a timeout of 2 seconds and 600 failures.
+                      of 1 second, a timeout of 2 seconds and 600 failures. See the
+                      policy reference.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the
-                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the
-                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -5118,12 +4742,12 @@ spec:
                           description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
-                          pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
+                          pattern: ^(/[-\w@%+=][-\w.@%+=]*)+$
                           type: string
                         name:
                           description: Name of the volume in the pod.
                           maxLength: 63
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         readOnly:
                           description: 'Mounts the volume read-only. Default: false.'
@@ -5139,10 +4763,7 @@ spec:
                       - message: mountPath must not be /etc/sidecar, /var/run/sidecar,
                           /var/run/sidecar-secrets, /var/run/secrets, or a directory
                           in or above them
-                        rule: '![''/etc/sidecar'', ''/var/run/sidecar'', ''/var/run/sidecar-secrets'',
-                          ''/var/run/secrets''].exists(own, self.mountPath == own
-                          || self.mountPath.startsWith(own + ''/'') || own.startsWith(self.mountPath
-                          + ''/''))'
+                        rule: '![''/etc/sidecar'',''/var/run/sidecar'',''/var/run/sidecar-secrets'',''/var/run/secrets''].exists(own,self.mountPath==own||self.mountPath.startsWith(own+''/'')||own.startsWith(self.mountPath+''/''))'
                     maxItems: 8
                     type: array
                     x-kubernetes-list-map-keys:
@@ -5162,7 +4783,7 @@ spec:
                     - enum:
                       - 512Ki, 10Mi, 1.5Gi...
                     - multipleOf: 1
-                      pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                      pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                     default: 64Mi
                     description: Size of the store, of which keys and values can use
                       80%.
@@ -5176,7 +4797,7 @@ spec:
                       that use this name share. Defaults to the policy's name.
                     maxLength: 63
                     nullable: true
-                    pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                    pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                     type: string
                   port:
                     default: 7070
@@ -5218,7 +4839,7 @@ spec:
                         anyOf:
                         - enum:
                           - 1500ms, 5s, 1h30m...
-                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                         default: 5m
                         description: Interval between snapshots.
                         maxLength: 32
@@ -5228,27 +4849,24 @@ spec:
                           with space for twice the data.
                         maxLength: 200
                         minLength: 2
-                        pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
+                        pattern: ^(/[-\w@%+=][-\w.@%+=]*)+$
                         type: string
                     required:
                     - mountPath
                     type: object
                     x-kubernetes-validations:
                     - message: interval must be at least 1s
-                      rule: duration(self.interval) >= duration('1s')
+                      rule: duration(self.interval)>=duration('1s')
                 type: object
                 x-kubernetes-validations:
                 - message: 'port must not be 15470 or 15471, which the sidecar uses
                     itself: choose another'
-                  rule: '!(self.port in [15470, 15471])'
+                  rule: '!(self.port in[15470,15471])'
                 - message: maxSize must be 4Mi to 64Gi
-                  rule: quantity(string(self.maxSize)).compareTo(quantity('4Mi'))
-                    >= 0 && quantity(string(self.maxSize)).compareTo(quantity('64Gi'))
-                    <= 0
+                  rule: quantity(string(self.maxSize)).compareTo(quantity('4Mi'))>=0&&quantity(string(self.maxSize)).compareTo(quantity('64Gi'))<=0
                 - message: 'redis.port must not be kv.port or 15470 to 15473, which
                     the sidecar uses itself: choose another'
-                  rule: '!has(self.redis) || !(self.redis.port in [self.port, 15470,
-                    15471, 15472, 15473])'
+                  rule: '!has(self.redis)||!(self.redis.port in[self.port,15470,15471,15472,15473])'
               mesh:
                 allOf:
                 - anyOf:
@@ -5314,7 +4932,7 @@ spec:
                             anyOf:
                             - enum:
                               - ACCOUNT, NAMESPACE/ACCOUNT or NAMESPACE/*
-                            - pattern: ^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            - pattern: ^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*))$
                             maxLength: 317
                             type: string
                           maxItems: 64
@@ -5326,7 +4944,7 @@ spec:
                             anyOf:
                             - enum:
                               - 10.0.0.0/8, fd00::/8, 192.0.2.1...
-                            - pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                            - pattern: ^(((25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})(/(3[0-2]|[12]?\d))?|((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)(/(12[0-8]|1[01]\d|[1-9]?\d))?)$
                             maxLength: 43
                             type: string
                           maxItems: 64
@@ -5398,13 +5016,13 @@ spec:
                                       to all methods.
                                     maxLength: 256
                                     nullable: true
-                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    pattern: ^[A-Za-z_][\w.]*$
                                     type: string
                                   service:
                                     description: The service with its package, such
                                       as `pay.Pay`.
                                     maxLength: 256
-                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    pattern: ^[A-Za-z_][\w.]*$
                                     type: string
                                 required:
                                 - service
@@ -5447,19 +5065,15 @@ spec:
                                 type: object
                                 x-kubernetes-validations:
                                 - message: value must be a path that begins with /
-                                  rule: (has(self.type) && self.type == 'RegularExpression')
-                                    || !has(self.value) || self.value.startsWith('/')
+                                  rule: (has(self.type)&&self.type=='RegularExpression')||!has(self.value)||self.value.startsWith('/')
                                 - message: value must be a regular expression in RE2
                                     syntax
-                                  rule: '!has(self.type) || self.type != ''RegularExpression''
-                                    || !has(self.value) || (''''.matches(self.value)
-                                    ? true : true)'
+                                  rule: '!has(self.type)||self.type!=''RegularExpression''||!has(self.value)||(''''.matches(self.value)?true:true)'
                             type: object
                             x-kubernetes-validations:
                             - message: a method, a grpcMethod or a path is required,
                                 and a path needs a value
-                              rule: 'has(self.path) ? has(self.path.value) : has(self.method)
-                                || has(self.grpcMethod)'
+                              rule: has(self.path)?has(self.path.value):has(self.method)||has(self.grpcMethod)
                           maxItems: 32
                           minItems: 1
                           nullable: true
@@ -5481,7 +5095,7 @@ spec:
                       - fieldPath: .from
                         message: 'from or networks is required: write from: [] to
                           admit nobody'
-                        rule: has(self.from) || has(self.networks)
+                        rule: has(self.from)||has(self.networks)
                     maxItems: 128
                     nullable: true
                     type: array
@@ -5500,7 +5114,7 @@ spec:
                       anyOf:
                       - enum:
                         - NAME or NAMESPACE/NAME
-                      - pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      - pattern: ^([a-z0-9]+(-+[a-z0-9]+)*/)?[a-z0-9]+(-+[a-z0-9]+)*$
                       maxLength: 127
                       type: string
                     maxItems: 256
@@ -5520,7 +5134,7 @@ spec:
                       calls in plaintext, and the hosts file captures.
                     items:
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     maxItems: 32
                     type: array
@@ -5570,7 +5184,7 @@ spec:
                       anyOf:
                       - enum:
                         - 10.0.0.0/8, fd00::/8, 192.0.2.1...
-                      - pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                      - pattern: ^(((25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})(/(3[0-2]|[12]?\d))?|((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)(/(12[0-8]|1[01]\d|[1-9]?\d))?)$
                       maxLength: 43
                       type: string
                     maxItems: 64
@@ -5594,18 +5208,14 @@ spec:
                 properties:
                   matchExpressions:
                     description: matchExpressions is a list of label selector requirements.
+                      See the policy reference.
                     items:
                       properties:
                         key:
-                          description: key is the label key that the selector applies
-                            to.
                           type: string
                         operator:
-                          description: operator represents a key's relationship to
-                            a set of values.
                           type: string
                         values:
-                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -5672,12 +5282,12 @@ spec:
                         default: ca.crt
                         description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
-                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        pattern: ^[-\w][-.\w]*$
                         type: string
                       name:
                         description: Name of the Secret.
                         maxLength: 253
-                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                     required:
                     - name
@@ -5698,45 +5308,33 @@ spec:
                     properties:
                       group:
                         description: Pools the disks of the pods that have the same
-                          cache name and ServiceAccount.
+                          cache name and ServiceAccount. See the policy reference.
                         nullable: true
                         properties:
                           members:
-                            description: Makes the pods readers of another policy's
-                              group, which outlives them.
                             nullable: true
                             properties:
                               account:
-                                description: The ServiceAccount that a member must
-                                  have. Defaults to the one in the same namespace
-                                  whose name is `policy`.
                                 maxLength: 317
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 type: string
                               policy:
-                                description: The members' `cache.name`, which defaults
-                                  to the name of their SidecarPolicy in the same namespace.
                                 maxLength: 253
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                 type: string
                             required:
                             - policy
                             type: object
                           port:
-                            description: Port on the pod's IP for the other members.
-                              Defaults to 15474, plus one for each earlier listener
-                              that has a group.
                             maximum: 65535
                             minimum: 1
                             nullable: true
                             type: integer
                           readers:
-                            description: ServiceAccounts besides the members' own
-                              that may read through the group.
                             items:
                               maxLength: 317
-                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                               type: string
                             maxItems: 64
                             type: array
@@ -5769,7 +5367,7 @@ spec:
                             - enum:
                               - 512Ki, 10Mi, 1.5Gi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                             default: 1Gi
                             description: Maximum disk space, at least 1Mi.
                             maxLength: 24
@@ -5789,20 +5387,20 @@ spec:
                           this name for their cache and their ServiceAccount.
                         maxLength: 63
                         nullable: true
-                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                       name:
                         description: Name of the cache's group, and of its data on
                           disk. Defaults to `kv.name`, or else the policy's name.
                         maxLength: 55
                         nullable: true
-                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                       revalidateAfter:
                         anyOf:
                         - enum:
                           - 1500ms, 5s, 1h30m...
-                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                         description: Time for which a role that the store has allowed
                           to read an object gets hits without another request. Defaults
                           to the time that `members` have, or else `0s`.
@@ -5813,8 +5411,7 @@ spec:
                     x-kubernetes-validations:
                     - message: members cannot be used with name, local or group, which
                         belong in the members' policy
-                      rule: '!has(self.members) || !(has(self.name) || has(self.local)
-                        || has(self.group))'
+                      rule: '!has(self.members)||!(has(self.name)||has(self.local)||has(self.group))'
                   credentialsSecret:
                     description: Secret with the signing credentials in the keys `accessKey`
                       and `secretKey`. Defaults to the pod's role, from IRSA, EKS
@@ -5824,7 +5421,7 @@ spec:
                       name:
                         description: Name of the Secret.
                         maxLength: 253
-                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                     required:
                     - name
@@ -5833,7 +5430,7 @@ spec:
                     anyOf:
                     - enum:
                       - http(s)://HOST[:PORT][/PATH]
-                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                     description: URL of another store, such as `http://minio:9000`.
                       Defaults to AWS's endpoint for `region`.
                     maxLength: 2048
@@ -5842,16 +5439,16 @@ spec:
                   region:
                     description: Region of the buckets, such as `eu-central-1`.
                     maxLength: 63
-                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                     type: string
                 required:
                 - region
                 type: object
                 x-kubernetes-validations:
                 - message: 'endpoint must not have a path: clients name the bucket'
-                  rule: '!has(self.endpoint) || self.endpoint.matches(''://[^/]+/?$'')'
+                  rule: '!has(self.endpoint)||self.endpoint.matches(''://[^/]+/?$'')'
                 - message: caSecret needs an https endpoint
-                  rule: '!has(self.caSecret) || !has(self.endpoint) || self.endpoint.startsWith(''https:'')'
+                  rule: '!has(self.caSecret)||!has(self.endpoint)||self.endpoint.startsWith(''https:'')'
               tcp:
                 description: TCP listeners that the sidecar opens for the application.
                   Each connection is proxied unchanged to one backend.
@@ -5902,7 +5499,7 @@ spec:
                       anyOf:
                       - enum:
                         - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
+                      - pattern: ^((22[0-3]|2[01]\d|1\d{2}|[1-9]\d?)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3}|0\.0\.0\.0|::|::1|unix:/[-\w./@%+=]*[-\w.@%+=])$
                       description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       type: string
@@ -5925,7 +5522,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Time in the queue after which a client is
                             disconnected. Default: 5s.'
                           maxLength: 32
@@ -5933,7 +5530,7 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: queueTimeout must be longer than zero
-                        rule: '(has(self.queueTimeout) ? self.queueTimeout : ''5s'').matches(''[1-9]'')'
+                        rule: (has(self.queueTimeout)?self.queueTimeout:'5s').matches('[1-9]')
                     backendTls:
                       allOf:
                       - anyOf:
@@ -5967,12 +5564,12 @@ spec:
                               description: 'Key in the Secret that holds the PEM certificates.
                                 Default: ca.crt.'
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -5985,7 +5582,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -6002,17 +5599,15 @@ spec:
                                   accounts:
                                     not: {}
                           description: Mutual TLS with operator-issued identities.
+                            See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts that backends may run
-                                as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to
-                                all accounts in the Services'' namespaces.'
                               items:
                                 anyOf:
                                 - enum:
                                   - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 maxLength: 317
                                 type: string
                               maxItems: 64
@@ -6042,7 +5637,7 @@ spec:
                             for a Service, or the IP of a static address.
                           maxLength: 253
                           nullable: true
-                          pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                          pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                           type: string
                         startTls:
                           description: Negotiates TLS within the backends' protocol.
@@ -6055,16 +5650,12 @@ spec:
                       x-kubernetes-validations:
                       - message: 'caSecret cannot be used with insecureSkipVerify,
                           which disables verification: remove one of them'
-                        rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                          : false) || !has(self.caSecret)'
+                        rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                       - message: minVersion must not be newer than maxVersion
-                        rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion
-                          <= self.maxVersion'
+                        rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                       - message: 'identity cannot be used with caSecret, clientCertificateSecret
                           or insecureSkipVerify: remove them'
-                        rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret)
-                          || (has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                          : false))'
+                        rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                     backends:
                       description: Backend sources, balanced as one set. Defaults
                         to the captured Service or host, if any.
@@ -6077,43 +5668,26 @@ spec:
                               maxLength: 80
                               not:
                                 not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                  pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                               type: string
                               x-kubernetes-validations:
                               - message: 'must be ip:port, as in 10.9.0.1:9000 or
                                   [fd00::1]:9000, or unix:/run/app.sock; for a host
                                   name, use dns: {host, port}'
-                                rule: self.startsWith('unix:/') || self.startsWith('[')
-                                  || self.find('.*:').findAll('[.]').size() >= 3
+                                rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                               - message: IPv4 octets must be 0 to 255
-                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                  n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                  - 1]].all(one, one.size() < 3 || (one.size() ==
-                                  3 && one < '256')))
+                                rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                               - message: a port must be a number from 1 to 65535
-                                rule: '[self.find('':\\d+$'')].all(port, port != '':0''
-                                  && (port.size() < 6 || (port.size() == 6 && port
-                                  <= '':65535'')))'
+                                rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                               - message: 'an address must not have more than one range:
                                   list several addresses instead'
                                 rule: '!self.matches(''\\{.*\\{'')'
                               - message: a range must be ascending, with the smaller
                                   number first as in {1...4}, and expand to at most
                                   1024 addresses
-                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                  n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                  && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                  < 1024)))'
+                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                               - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                  g.size() > 3 && (g[0] != ''['' || g[1] == '''')
-                                  && (g[g.size() - 2] != '']'' || g[g.size() - 3]
-                                  == '''') && [self.findAll(''::+'')].all(gaps, gaps.size()
-                                  == 0 ? g.size() + (g[g.size() - 2].size() > 5 ?
-                                  1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::''
-                                  && g.size() + (g[g.size() - 2].size() > 5 ? 1 :
-                                  0) <= (g[0] == ''['' || g[g.size() - 2] == '']''
-                                  ? 10 : 9)))'
+                                rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                             maxItems: 16
                             minItems: 1
                             nullable: true
@@ -6134,7 +5708,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
@@ -6153,7 +5727,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Maximum time between lookups, regardless
                                   of the TTL. Defaults to `5m`.
                                 maxLength: 32
@@ -6165,8 +5739,7 @@ spec:
                             x-kubernetes-validations:
                             - message: 'port is required for address records, and
                                 must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record
-                                == 'Srv')
+                              rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                           service:
                             description: The endpoints of a Kubernetes Service.
                             nullable: true
@@ -6175,7 +5748,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 description: Name of the Service, such as `api`, without
                                   its namespace or domain.
                                 maxLength: 63
@@ -6185,7 +5758,7 @@ spec:
                                   the policy's namespace.
                                 maxLength: 63
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               port:
                                 anyOf:
@@ -6198,7 +5771,7 @@ spec:
                                 maximum: 65535
                                 minimum: 1
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 x-kubernetes-int-or-string: true
                             required:
                             - name
@@ -6213,8 +5786,7 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                            set)'
+                          rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                       maxItems: 16
                       type: array
                     balance:
@@ -6267,7 +5839,7 @@ spec:
                                 - enum:
                                   - 404, 200-299...
                                 - multipleOf: 1
-                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                  pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                                 maxLength: 7
                                 maximum: 599
                                 minimum: 100
@@ -6278,13 +5850,12 @@ spec:
                               x-kubernetes-validations:
                               - message: a range must be ascending, with the smaller
                                   code first, as in 200-299
-                                rule: self.all(entry, [entry].all(range, string(range).size()
-                                  < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                                rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                             host:
                               anyOf:
                               - enum:
                                 - HOST or HOST:PORT
-                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                               description: Host header. Defaults to the backend's
                                 address.
                               maxLength: 259
@@ -6305,7 +5876,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between checks of a backend. Default:
                             5s.'
                           maxLength: 32
@@ -6358,12 +5929,12 @@ spec:
                                   description: 'Key in the Secret that holds the password.
                                     Default: password.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -6395,12 +5966,12 @@ spec:
                                   description: 'Key in the Secret that holds the password.
                                     Default: password.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -6422,64 +5993,53 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: user needs passwordSecret
-                            rule: '!has(self.user) || has(self.passwordSecret)'
+                            rule: '!has(self.user)||has(self.passwordSecret)'
                         timeout:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
                           description: TLS settings for the check, overriding backendTls.
+                            See the policy reference.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to
-                                verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with
-                                a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             identity:
-                              description: Mutual TLS with operator-issued identities.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: 'ServiceAccounts that backends may
-                                    run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults
-                                    to all accounts in the Services'' namespaces.'
                                   items:
                                     anyOf:
                                     - enum:
                                       - NAMESPACE/ACCOUNT
-                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                     maxLength: 317
                                     type: string
                                   maxItems: 64
@@ -6488,45 +6048,32 @@ spec:
                                   type: array
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone
-                                on the path can read and modify traffic. Default:
-                                false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: Name to verify in the server's certificate
-                                and send as SNI. Defaults to the server's DNS name,
-                                `NAME.NAMESPACE.svc` for a Service, or the IP of a
-                                static address.
                               maxLength: 253
                               nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                               type: string
                           type: object
                           x-kubernetes-validations:
                           - message: 'caSecret cannot be used with insecureSkipVerify,
                               which disables verification: remove one of them'
-                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                              : false) || !has(self.caSecret)'
+                            rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                           - message: minVersion must not be newer than maxVersion
-                            rule: '!has(self.minVersion) || !has(self.maxVersion)
-                              || self.minVersion <= self.maxVersion'
+                            rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret
                               or insecureSkipVerify: remove them'
-                            rule: '!has(self.identity) || !(has(self.caSecret) ||
-                              has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                              ? self.insecureSkipVerify : false))'
+                            rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                         udp:
                           description: Sends a datagram and waits for a reply.
                           nullable: true
@@ -6558,10 +6105,10 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: exactly one of send and sendHex is required
-                            rule: has(self.send) != has(self.sendHex)
+                            rule: has(self.send)!=has(self.sendHex)
                           - message: 'expect and expectHex cannot both be set: remove
                               one of them'
-                            rule: '!has(self.expect) || !has(self.expectHex)'
+                            rule: '!has(self.expect)||!has(self.expectHex)'
                         unhealthyThreshold:
                           description: 'Number of consecutive failed checks that mark
                             a backend down. Default: 1.'
@@ -6571,19 +6118,16 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')
-                          && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                        rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: 'only one of http, postgres, mysql, redis and udp
                           is allowed: remove the others'
-                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1
-                          : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1
-                          : 0) + (has(self.udp) ? 1 : 0) <= 1'
+                        rule: (has(self.http)?1:0)+(has(self.postgres)?1:0)+(has(self.mysql)?1:0)+(has(self.redis)?1:0)+(has(self.udp)?1:0)<=1
                       - message: 'a udp check cannot use TLS: remove tls, or use an
                           http check'
-                        rule: '!has(self.tls) || !has(self.udp)'
+                        rule: '!has(self.tls)||!has(self.udp)'
                       - message: 'checks take their identity from backendTls: remove
                           tls.identity'
-                        rule: '!has(self.tls) || !has(self.tls.identity)'
+                        rule: '!has(self.tls)||!has(self.tls.identity)'
                     hostnames:
                       description: Intercepts traffic to an external host such as
                         `db.example.com` on `port`.
@@ -6601,10 +6145,10 @@ spec:
                       x-kubernetes-validations:
                       - message: 'localhost is the pod itself and cannot be captured:
                           use another name'
-                        rule: '!(''localhost'' in self)'
+                        rule: '!(''localhost''in self)'
                       - message: 'an IP address bypasses name resolution and cannot
                           be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
+                        rule: self.all(name,name.matches('[a-z-]'))
                     keepAlive:
                       description: 'TCP keepalive: detects dead peers on idle connections.'
                       properties:
@@ -6612,7 +6156,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Idle time before the first probe. Default:
                             30s.'
                           maxLength: 32
@@ -6621,7 +6165,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between unanswered probes. Default:
                             5s.'
                           maxLength: 32
@@ -6635,12 +6179,11 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: after and interval must be longer than zero
-                        rule: '(has(self.after) ? self.after : ''30s'').matches(''[1-9]'')
-                          && (has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')'
+                        rule: (has(self.after)?self.after:'30s').matches('[1-9]')&&(has(self.interval)?self.interval:'5s').matches('[1-9]')
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     onBackendDown:
                       description: 'How to handle open connections to a backend that
@@ -6656,7 +6199,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
@@ -6676,7 +6219,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Maximum duration of an ejection. Default:
                             5m.'
                           maxLength: 32
@@ -6685,10 +6228,7 @@ spec:
                       x-kubernetes-validations:
                       - message: baseEjectionTime must be longer than zero and at
                           most maxEjectionTime
-                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime
-                          : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime)
-                          ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
-                          ? self.maxEjectionTime : ''5m''))'
+                        rule: (has(self.baseEjectionTime)?self.baseEjectionTime:'30s').matches('[1-9]')&&duration((has(self.baseEjectionTime)?self.baseEjectionTime:'30s'))<=duration((has(self.maxEjectionTime)?self.maxEjectionTime:'5m'))
                     port:
                       description: Port to listen on.
                       maximum: 65535
@@ -6698,7 +6238,7 @@ spec:
                       x-kubernetes-validations:
                       - message: 'port must not be 15470, where the sidecar serves
                           /live, /ready and /metrics: choose another'
-                        rule: self != 15470
+                        rule: self!=15470
                     protocol:
                       description: Application protocol to inspect.
                       enum:
@@ -6739,7 +6279,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Minimum idle time before rebalancing closes
                             a connection. Default: 5s.'
                           maxLength: 32
@@ -6747,7 +6287,7 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: quiet must be longer than zero
-                        rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
+                        rule: (has(self.quiet)?self.quiet:'5s').matches('[1-9]')
                     routes:
                       description: Routes connections by TLS server name (SNI), without
                         terminating TLS.
@@ -6764,45 +6304,27 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000
                                         or [fd00::1]:9000, or unix:/run/app.sock;
                                         for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than
                                         one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the
                                         smaller number first as in {1...4}, and expand
                                         to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in
                                         [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -6823,7 +6345,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
@@ -6842,7 +6364,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       description: Maximum time between lookups, regardless
                                         of the TTL. Defaults to `5m`.
                                       maxLength: 32
@@ -6854,10 +6376,10 @@ spec:
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records,
                                       and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   description: The endpoints of a Kubernetes Service.
+                                    See the policy reference.
                                   nullable: true
                                   properties:
                                     name:
@@ -6865,30 +6387,23 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own
                                           field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      description: Name of the Service, such as `api`,
-                                        without its namespace or domain.
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       maxLength: 63
                                       type: string
                                     namespace:
-                                      description: Namespace of the Service. Defaults
-                                        to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port). Defaults to the Service's
-                                        only port.
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -6904,20 +6419,19 @@ spec:
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns
                                   is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 4
                             minItems: 1
                             type: array
                           name:
                             description: Name of the route in logs and metrics.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                             x-kubernetes-validations:
                             - message: '"all" is reserved for connections without
                                 a route: choose another name'
-                              rule: self != 'all'
+                              rule: self!='all'
                           serverNames:
                             description: Server names to match, such as `a.example.com`,
                               or `*.example.com` for all subdomains.
@@ -6949,7 +6463,7 @@ spec:
                           anyOf:
                           - enum:
                             - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           description: Name of the Service, such as `api`, without
                             its namespace or domain.
                           maxLength: 63
@@ -6959,7 +6473,7 @@ spec:
                             namespace.
                           maxLength: 63
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         port:
                           anyOf:
@@ -6971,7 +6485,7 @@ spec:
                           maximum: 65535
                           minimum: 1
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           x-kubernetes-int-or-string: true
                       required:
                       - name
@@ -6991,45 +6505,27 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000
                                         or [fd00::1]:9000, or unix:/run/app.sock;
                                         for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than
                                         one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the
                                         smaller number first as in {1...4}, and expand
                                         to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in
                                         [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -7050,7 +6546,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
@@ -7069,7 +6565,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       description: Maximum time between lookups, regardless
                                         of the TTL. Defaults to `5m`.
                                       maxLength: 32
@@ -7081,8 +6577,7 @@ spec:
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records,
                                       and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   description: The endpoints of a Kubernetes Service.
                                   nullable: true
@@ -7092,7 +6587,7 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own
                                           field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       description: Name of the Service, such as `api`,
                                         without its namespace or domain.
                                       maxLength: 63
@@ -7102,7 +6597,7 @@ spec:
                                         to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
@@ -7115,7 +6610,7 @@ spec:
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -7131,20 +6626,19 @@ spec:
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns
                                   is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 4
                             minItems: 1
                             type: array
                           name:
                             description: Name of the site in logs and metrics.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                             x-kubernetes-validations:
                             - message: '"all" is reserved for listeners without sites:
                                 choose another name'
-                              rule: self != 'all'
+                              rule: self!='all'
                         required:
                         - backends
                         - name
@@ -7159,7 +6653,7 @@ spec:
                       anyOf:
                       - enum:
                         - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                       description: Time over which a new or recovered backend ramps
                         up from 10% to its full share of new connections.
                       maxLength: 32
@@ -7172,7 +6666,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for connecting to a backend, including
                             TLS. Default: 5s.'
                           maxLength: 32
@@ -7181,7 +6675,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Closes a connection with no traffic in either
                             direction for this long. Default: 1h.'
                           maxLength: 32
@@ -7190,7 +6684,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Sets `TCP_USER_TIMEOUT`, which closes a connection
                             if sent data is unacknowledged for this long because the
                             peer is dead or not reading.
@@ -7200,8 +6694,7 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: connect and user must be longer than zero
-                        rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'')
-                          && (!has(self.user) || self.user.matches(''[1-9]''))'
+                        rule: (has(self.connect)?self.connect:'5s').matches('[1-9]')&&(!has(self.user)||self.user.matches('[1-9]'))
                     tls:
                       allOf:
                       - anyOf:
@@ -7233,7 +6726,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -7257,12 +6750,12 @@ spec:
                                   description: 'Key in the Secret that holds the PEM
                                     certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -7272,17 +6765,15 @@ spec:
                           type: object
                         identity:
                           description: Uses the sidecar's operator-issued identity
-                            as the certificate.
+                            as the certificate. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
-                                or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 anyOf:
                                 - enum:
                                   - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 maxLength: 317
                                 type: string
                               maxItems: 64
@@ -7314,7 +6805,7 @@ spec:
                                 in the certificate.
                               items:
                                 maxLength: 253
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 type: string
                               maxItems: 16
                               minItems: 1
@@ -7333,11 +6824,10 @@ spec:
                       x-kubernetes-validations:
                       - message: exactly one of certificateSecret, selfSigned and
                           identity is required
-                        rule: '[has(self.certificateSecret), has(self.selfSigned),
-                          has(self.identity)].exists_one(set, set)'
+                        rule: '[has(self.certificateSecret),has(self.selfSigned),has(self.identity)].exists_one(set,set)'
                       - message: 'clientCa cannot be used with identity, whose accounts
                           define the allowed clients: remove clientCa'
-                        rule: '!has(self.identity) || !has(self.clientCa)'
+                        rule: '!has(self.identity)||!has(self.clientCa)'
                     trafficDistribution:
                       description: 'Whether to prefer backends in the pod''s zone.
                         Default: Auto.'
@@ -7352,47 +6842,36 @@ spec:
                   x-kubernetes-validations:
                   - message: port is required, unless address is a Unix socket, which
                       has none
-                    rule: 'has(self.service) || has(self.port) != (has(self.address)
-                      ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
+                    rule: has(self.service)||has(self.port)!=(has(self.address)?self.address:'127.0.0.1').startsWith('unix:')
                   - message: 'address cannot be set with service or hostnames, because
                       it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address)
-                      ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                    rule: '!(has(self.service)||has(self.hostnames))||(has(self.address)?self.address:''127.0.0.1'')==''127.0.0.1'''
                   - message: 'a listener with service uses that Service''s names and
                       port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                    rule: '!has(self.service)||!(has(self.hostnames)||has(self.port))'
                   - message: 'plainText needs startTls: set it too, or remove plainText'
-                    rule: '!has(self.tls) || !has(self.tls.plainText) || self.tls.plainText
-                      == ''Refuse'' || has(self.tls.startTls)'
+                    rule: '!has(self.tls)||!has(self.tls.plainText)||self.tls.plainText==''Refuse''||has(self.tls.startTls)'
                   - message: 'rebalance cannot be used with balance: SourceHash, which
                       pins each client to a backend'
-                    rule: '!has(self.rebalance) || (has(self.balance) ? self.balance
-                      : ''LeastConnections'') != ''SourceHash'''
+                    rule: '!has(self.rebalance)||(has(self.balance)?self.balance:''LeastConnections'')!=''SourceHash'''
                   - message: 'a server name must not be in two routes: keep it in
                       one of them'
-                    rule: '!has(self.routes) || self.routes.all(r, r.serverNames.all(n,
-                      self.routes.exists_one(q, n in q.serverNames)))'
+                    rule: '!has(self.routes)||self.routes.all(r,r.serverNames.all(n,self.routes.exists_one(q,n
+                      in q.serverNames)))'
                   - message: 'health.udp is only for udp listeners: use http, postgres,
                       mysql or redis, or a connect check'
-                    rule: '!(has(self.health) && has(self.health.udp))'
+                    rule: '!(has(self.health)&&has(self.health.udp))'
                   - message: 'backends cannot be used with sites: move the backends
                       into a site'
-                    rule: '!has(self.sites) || !(!has(self.backends) || has(self.backends))
-                      || size((has(self.backends) ? self.backends : [])) == 0'
+                    rule: '!has(self.sites)||!(!has(self.backends)||has(self.backends))||size((has(self.backends)?self.backends:[]))==0'
                   - message: sites, backends or routes are required
-                    rule: 'has(self.routes) || has(self.sites) || has(self.service)
-                      || has(self.hostnames) || size((has(self.backends) ? self.backends
-                      : [])) > 0'
+                    rule: has(self.routes)||has(self.sites)||has(self.service)||has(self.hostnames)||size((has(self.backends)?self.backends:[]))>0
                   - message: backendTls.identity.accounts is required for backends
                       given by addresses or dns
-                    rule: '!has(self.backendTls) || !has(self.backendTls.identity)
-                      || has(self.backendTls.identity.accounts) || (has(self.sites)
-                      ? self.sites.all(s, s.backends.all(b, has(b.service))) : (has(self.backends)
-                      ? self.backends : []).all(b, has(b.service)))'
+                    rule: '!has(self.backendTls)||!has(self.backendTls.identity)||has(self.backendTls.identity.accounts)||(has(self.sites)?self.sites.all(s,s.backends.all(b,has(b.service))):(has(self.backends)?self.backends:[]).all(b,has(b.service)))'
                   - message: 'routes cannot be used with tls, backendTls, protocol
                       or rebalance: remove these, or routes'
-                    rule: '!has(self.routes) || !(has(self.tls) || has(self.backendTls)
-                      || has(self.protocol) || has(self.rebalance))'
+                    rule: '!has(self.routes)||!(has(self.tls)||has(self.backendTls)||has(self.protocol)||has(self.rebalance))'
                 maxItems: 16
                 type: array
                 x-kubernetes-list-map-keys:
@@ -7401,19 +6880,10 @@ spec:
                 x-kubernetes-validations:
                 - message: 'two listeners must not have the same address and port:
                     change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b,
-                    !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port)
-                    ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'')
-                    == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address)
-                    ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address)
-                    ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address)
-                    ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address :
-                    ''127.0.0.1''))))'
+                  rule: self.all(a,has(a.service)||has(a.hostnames)||self.exists_one(b,!has(b.service)&&!has(b.hostnames)&&(has(a.port)&&has(b.port)?a.port==b.port&&((has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1')||(has(a.address)?a.address:'127.0.0.1')in['0.0.0.0','::']||(has(b.address)?b.address:'127.0.0.1')in['0.0.0.0','::']):(has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1'))))
                 - message: 'two listeners must not capture the same name and port:
                     remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service)
-                    && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
-                    has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+                  rule: self.all(a,(!has(a.service)||self.exists_one(b,has(b.service)&&a.service==b.service))&&(!has(a.hostnames)||self.exists_one(b,has(b.hostnames)&&a.port==b.port&&a.hostnames==b.hostnames)))
               udp:
                 description: UDP listeners that the sidecar opens for the application.
                   Each client's datagrams are proxied to one backend.
@@ -7445,7 +6915,7 @@ spec:
                       anyOf:
                       - enum:
                         - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
+                      - pattern: ^((22[0-3]|2[01]\d|1\d{2}|[1-9]\d?)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3}|0\.0\.0\.0|::|::1)$
                       description: 'IP address to listen on. Default: 127.0.0.1.'
                       maxLength: 15
                       type: string
@@ -7461,55 +6931,36 @@ spec:
                               maxLength: 80
                               not:
                                 not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                  pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                               type: string
                               x-kubernetes-validations:
                               - message: 'must be ip:port, as in 10.9.0.1:9000 or
                                   [fd00::1]:9000, or unix:/run/app.sock; for a host
                                   name, use dns: {host, port}'
-                                rule: self.startsWith('unix:/') || self.startsWith('[')
-                                  || self.find('.*:').findAll('[.]').size() >= 3
+                                rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                               - message: IPv4 octets must be 0 to 255
-                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                  n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                  - 1]].all(one, one.size() < 3 || (one.size() ==
-                                  3 && one < '256')))
+                                rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                               - message: a port must be a number from 1 to 65535
-                                rule: '[self.find('':\\d+$'')].all(port, port != '':0''
-                                  && (port.size() < 6 || (port.size() == 6 && port
-                                  <= '':65535'')))'
+                                rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                               - message: 'an address must not have more than one range:
                                   list several addresses instead'
                                 rule: '!self.matches(''\\{.*\\{'')'
                               - message: a range must be ascending, with the smaller
                                   number first as in {1...4}, and expand to at most
                                   1024 addresses
-                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                  n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                  && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                  < 1024)))'
+                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                               - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                  g.size() > 3 && (g[0] != ''['' || g[1] == '''')
-                                  && (g[g.size() - 2] != '']'' || g[g.size() - 3]
-                                  == '''') && [self.findAll(''::+'')].all(gaps, gaps.size()
-                                  == 0 ? g.size() + (g[g.size() - 2].size() > 5 ?
-                                  1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::''
-                                  && g.size() + (g[g.size() - 2].size() > 5 ? 1 :
-                                  0) <= (g[0] == ''['' || g[g.size() - 2] == '']''
-                                  ? 10 : 9)))'
+                                rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                             maxItems: 16
                             minItems: 1
                             nullable: true
                             type: array
                           dns:
                             description: The addresses of a DNS name, re-resolved
-                              when its TTL expires.
+                              when its TTL expires. See the policy reference.
                             nullable: true
                             properties:
                               groupBy:
-                                description: How addresses are grouped into backends.
-                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -7518,17 +6969,14 @@ spec:
                                 anyOf:
                                 - enum:
                                   - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                description: DNS name to resolve.
+                                - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 maxLength: 253
                                 type: string
                               port:
-                                description: Port to use with each address.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
-                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -7537,9 +6985,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                description: Maximum time between lookups, regardless
-                                  of the TTL. Defaults to `5m`.
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -7549,8 +6995,7 @@ spec:
                             x-kubernetes-validations:
                             - message: 'port is required for address records, and
                                 must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record
-                                == 'Srv')
+                              rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                           service:
                             description: The endpoints of a Kubernetes Service.
                             nullable: true
@@ -7559,7 +7004,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 description: Name of the Service, such as `api`, without
                                   its namespace or domain.
                                 maxLength: 63
@@ -7569,7 +7014,7 @@ spec:
                                   the policy's namespace.
                                 maxLength: 63
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               port:
                                 anyOf:
@@ -7582,7 +7027,7 @@ spec:
                                 maximum: 65535
                                 minimum: 1
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 x-kubernetes-int-or-string: true
                             required:
                             - name
@@ -7597,8 +7042,7 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                            set)'
+                          rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                       maxItems: 16
                       minItems: 1
                       type: array
@@ -7637,18 +7081,17 @@ spec:
                           minimum: 1
                           type: integer
                         http:
-                          description: Sends an HTTP GET, often to another port.
+                          description: Sends an HTTP GET, often to another port. See
+                            the policy reference.
                           nullable: true
                           properties:
                             expectedStatuses:
-                              description: 'Status codes that count as healthy, each
-                                a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - enum:
                                   - 404, 200-299...
                                 - multipleOf: 1
-                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                  pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                                 maxLength: 7
                                 maximum: 599
                                 minimum: 100
@@ -7659,15 +7102,12 @@ spec:
                               x-kubernetes-validations:
                               - message: a range must be ascending, with the smaller
                                   code first, as in 200-299
-                                rule: self.all(entry, [entry].all(range, string(range).size()
-                                  < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                                rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                             host:
                               anyOf:
                               - enum:
                                 - HOST or HOST:PORT
-                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
-                              description: Host header. Defaults to the backend's
-                                address.
+                              - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                               maxLength: 259
                               nullable: true
                               type: string
@@ -7676,7 +7116,6 @@ spec:
                               - enum:
                                 - a path that starts with /
                               - pattern: ^/[!-~]*$
-                              description: Path to request.
                               maxLength: 1024
                               type: string
                           required:
@@ -7686,7 +7125,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between checks of a backend. Default:
                             5s.'
                           maxLength: 32
@@ -7698,11 +7137,11 @@ spec:
                           minimum: 0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server.
+                          description: Logs in to a MySQL or MariaDB server. See the
+                            policy reference.
                           nullable: true
                           properties:
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
@@ -7721,36 +7160,29 @@ spec:
                           type: integer
                         postgres:
                           description: Checks that a PostgreSQL server accepts sessions,
-                            and optionally its role.
+                            and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             database:
-                              description: Database to connect to. Defaults to the
-                                user name.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
-                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    Default: password.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             role:
-                              description: Logs in and requires this role.
                               enum:
                               - Primary
                               - Replica
@@ -7758,36 +7190,30 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 128
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
                           description: Checks that a Redis server responds, and optionally
-                            its role.
+                            its role. See the policy reference.
                           nullable: true
                           properties:
                             passwordSecret:
-                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    Default: password.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             role:
-                              description: Requires this role, as reported by ROLE.
                               enum:
                               - Master
                               - Replica
@@ -7795,7 +7221,6 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -7803,64 +7228,53 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: user needs passwordSecret
-                            rule: '!has(self.user) || has(self.passwordSecret)'
+                            rule: '!has(self.user)||has(self.passwordSecret)'
                         timeout:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
                           description: TLS settings for the check, overriding backendTls.
+                            See the policy reference.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to
-                                verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with
-                                a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             identity:
-                              description: Mutual TLS with operator-issued identities.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: 'ServiceAccounts that backends may
-                                    run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults
-                                    to all accounts in the Services'' namespaces.'
                                   items:
                                     anyOf:
                                     - enum:
                                       - NAMESPACE/ACCOUNT
-                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                     maxLength: 317
                                     type: string
                                   maxItems: 64
@@ -7869,45 +7283,32 @@ spec:
                                   type: array
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone
-                                on the path can read and modify traffic. Default:
-                                false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: Name to verify in the server's certificate
-                                and send as SNI. Defaults to the server's DNS name,
-                                `NAME.NAMESPACE.svc` for a Service, or the IP of a
-                                static address.
                               maxLength: 253
                               nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                               type: string
                           type: object
                           x-kubernetes-validations:
                           - message: 'caSecret cannot be used with insecureSkipVerify,
                               which disables verification: remove one of them'
-                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                              : false) || !has(self.caSecret)'
+                            rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                           - message: minVersion must not be newer than maxVersion
-                            rule: '!has(self.minVersion) || !has(self.maxVersion)
-                              || self.minVersion <= self.maxVersion'
+                            rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret
                               or insecureSkipVerify: remove them'
-                            rule: '!has(self.identity) || !(has(self.caSecret) ||
-                              has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                              ? self.insecureSkipVerify : false))'
+                            rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                         udp:
                           description: Sends a datagram and waits for a reply.
                           nullable: true
@@ -7939,10 +7340,10 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: exactly one of send and sendHex is required
-                            rule: has(self.send) != has(self.sendHex)
+                            rule: has(self.send)!=has(self.sendHex)
                           - message: 'expect and expectHex cannot both be set: remove
                               one of them'
-                            rule: '!has(self.expect) || !has(self.expectHex)'
+                            rule: '!has(self.expect)||!has(self.expectHex)'
                         unhealthyThreshold:
                           description: 'Number of consecutive failed checks that mark
                             a backend down. Default: 1.'
@@ -7952,19 +7353,16 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')
-                          && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                        rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: 'only one of http, postgres, mysql, redis and udp
                           is allowed: remove the others'
-                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1
-                          : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1
-                          : 0) + (has(self.udp) ? 1 : 0) <= 1'
+                        rule: (has(self.http)?1:0)+(has(self.postgres)?1:0)+(has(self.mysql)?1:0)+(has(self.redis)?1:0)+(has(self.udp)?1:0)<=1
                       - message: 'a udp check cannot use TLS: remove tls, or use an
                           http check'
-                        rule: '!has(self.tls) || !has(self.udp)'
+                        rule: '!has(self.tls)||!has(self.udp)'
                       - message: 'checks take their identity from backendTls: remove
                           tls.identity'
-                        rule: '!has(self.tls) || !has(self.tls.identity)'
+                        rule: '!has(self.tls)||!has(self.tls.identity)'
                     hostnames:
                       description: Intercepts traffic to an external host such as
                         `db.example.com` on `port`.
@@ -7982,10 +7380,10 @@ spec:
                       x-kubernetes-validations:
                       - message: 'localhost is the pod itself and cannot be captured:
                           use another name'
-                        rule: '!(''localhost'' in self)'
+                        rule: '!(''localhost''in self)'
                       - message: 'an IP address bypasses name resolution and cannot
                           be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
+                        rule: self.all(name,name.matches('[a-z-]'))
                     maxSessions:
                       description: 'Maximum concurrent sessions. Default: 16384.'
                       maximum: 1048576
@@ -7994,7 +7392,7 @@ spec:
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     port:
                       description: Port to listen on.
@@ -8010,7 +7408,7 @@ spec:
                           anyOf:
                           - enum:
                             - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           description: Name of the Service, such as `api`, without
                             its namespace or domain.
                           maxLength: 63
@@ -8020,7 +7418,7 @@ spec:
                             namespace.
                           maxLength: 63
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         port:
                           anyOf:
@@ -8032,7 +7430,7 @@ spec:
                           maximum: 65535
                           minimum: 1
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           x-kubernetes-int-or-string: true
                       required:
                       - name
@@ -8041,7 +7439,7 @@ spec:
                       anyOf:
                       - enum:
                         - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                       description: 'Idle timeout of a session, which pins a client''s
                         datagrams to one backend. Default: 1m.'
                       maxLength: 32
@@ -8051,70 +7449,46 @@ spec:
                         rule: self.matches('[1-9]')
                     sites:
                       description: Sites in failover order, instead of `backends`.
+                        See the policy reference.
                       items:
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
                             items:
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges
-                                    such as `10.9.0.{1...4}:9000`.
                                   items:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000
                                         or [fd00::1]:9000, or unix:/run/app.sock;
                                         for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than
                                         one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the
                                         smaller number first as in {1...4}, and expand
                                         to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in
                                         [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
                                   type: array
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved
-                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: How addresses are grouped into
-                                        backends. Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
@@ -8123,17 +7497,14 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                      description: DNS name to resolve.
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       maxLength: 253
                                       type: string
                                     port:
-                                      description: Port to use with each address.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
-                                      description: Record type. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
@@ -8142,9 +7513,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                      description: Maximum time between lookups, regardless
-                                        of the TTL. Defaults to `5m`.
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -8154,10 +7523,8 @@ spec:
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records,
                                       and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
@@ -8165,38 +7532,28 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own
                                           field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      description: Name of the Service, such as `api`,
-                                        without its namespace or domain.
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       maxLength: 63
                                       type: string
                                     namespace:
-                                      description: Namespace of the Service. Defaults
-                                        to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port). Defaults to the Service's
-                                        only port.
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
                                   type: object
                                 weight:
-                                  description: 'Weight of each backend from this source,
-                                    relative to the other backends of the site. Default:
-                                    1.'
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -8204,20 +7561,18 @@ spec:
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns
                                   is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 4
                             minItems: 1
                             type: array
                           name:
-                            description: Name of the site in logs and metrics.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                             x-kubernetes-validations:
                             - message: '"all" is reserved for listeners without sites:
                                 choose another name'
-                              rule: self != 'all'
+                              rule: self!='all'
                         required:
                         - backends
                         - name
@@ -8242,26 +7597,22 @@ spec:
                   x-kubernetes-validations:
                   - message: 'address cannot be set with service or hostnames, because
                       it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address)
-                      ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                    rule: '!(has(self.service)||has(self.hostnames))||(has(self.address)?self.address:''127.0.0.1'')==''127.0.0.1'''
                   - message: 'a listener with service uses that Service''s names and
                       port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                    rule: '!has(self.service)||!(has(self.hostnames)||has(self.port))'
                   - message: port is required, unless service is set, which includes
                       a port
-                    rule: has(self.port) != has(self.service)
+                    rule: has(self.port)!=has(self.service)
                   - message: 'backends cannot be used with sites: move the backends
                       into a site'
-                    rule: '!has(self.sites) || !has(self.backends) || size(self.backends)
-                      == 0'
+                    rule: '!has(self.sites)||!has(self.backends)||size(self.backends)==0'
                   - message: sites or backends is required unless service or hostnames
                       is set
-                    rule: has(self.backends) || has(self.sites) || has(self.service)
-                      || has(self.hostnames)
+                    rule: has(self.backends)||has(self.sites)||has(self.service)||has(self.hostnames)
                   - message: 'health.postgres, health.mysql and health.redis are only
                       for tcp listeners: use udp or http, or a connect check'
-                    rule: '!has(self.health) || !(has(self.health.postgres) || has(self.health.mysql)
-                      || has(self.health.redis))'
+                    rule: '!has(self.health)||!(has(self.health.postgres)||has(self.health.mysql)||has(self.health.redis))'
                 maxItems: 16
                 type: array
                 x-kubernetes-list-map-keys:
@@ -8270,115 +7621,67 @@ spec:
                 x-kubernetes-validations:
                 - message: 'two listeners must not have the same address and port:
                     change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b,
-                    !has(b.service) && !has(b.hostnames) && a.port == b.port && ((has(a.address)
-                    ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address :
-                    ''127.0.0.1'') || (has(a.address) ? a.address : ''127.0.0.1'')
-                    in [''0.0.0.0'', ''::''] || (has(b.address) ? b.address : ''127.0.0.1'')
-                    in [''0.0.0.0'', ''::''])))'
+                  rule: self.all(a,has(a.service)||has(a.hostnames)||self.exists_one(b,!has(b.service)&&!has(b.hostnames)&&a.port==b.port&&((has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1')||(has(a.address)?a.address:'127.0.0.1')in['0.0.0.0','::']||(has(b.address)?b.address:'127.0.0.1')in['0.0.0.0','::'])))
                 - message: 'two listeners must not capture the same name and port:
                     remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service)
-                    && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
-                    has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+                  rule: self.all(a,(!has(a.service)||self.exists_one(b,has(b.service)&&a.service==b.service))&&(!has(a.hostnames)||self.exists_one(b,has(b.hostnames)&&a.port==b.port&&a.hostnames==b.hostnames)))
             type: object
             x-kubernetes-validations:
             - message: 'a listener''s Unix socket must be in a pod volume: add the
                 volume to injection.volumeMounts'
-              rule: '!has(self.http) || self.http.all(l, !(has(l.address) ? l.address
-                : ''127.0.0.1'').startsWith(''unix:'') || self.injection.volumeMounts.exists(m,
-                (has(l.address) ? l.address : ''127.0.0.1'').startsWith(''unix:''
-                + m.mountPath + ''/'')))'
+              rule: '!has(self.http)||self.http.all(l,!(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:'')||self.injection.volumeMounts.exists(m,(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:''+m.mountPath+''/'')))'
             - message: 'a listener''s Unix socket must be in a pod volume: add the
                 volume to injection.volumeMounts'
-              rule: '!has(self.tcp) || self.tcp.all(l, !(has(l.address) ? l.address
-                : ''127.0.0.1'').startsWith(''unix:'') || self.injection.volumeMounts.exists(m,
-                (has(l.address) ? l.address : ''127.0.0.1'').startsWith(''unix:''
-                + m.mountPath + ''/'')))'
+              rule: '!has(self.tcp)||self.tcp.all(l,!(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:'')||self.injection.volumeMounts.exists(m,(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:''+m.mountPath+''/'')))'
             - message: 'a tcp and an http listener must not have the same address
                 and port: change one of them'
-              rule: '!has(self.http) || !has(self.tcp) || self.http.all(a, has(a.service)
-                || has(a.hostnames) || self.tcp.all(b, has(b.service) || has(b.hostnames)
-                || (has(a.port) && has(b.port) ? a.port != b.port || ((has(a.address)
-                ? a.address : ''127.0.0.1'') != (has(b.address) ? b.address : ''127.0.0.1'')
-                && !((has(a.address) ? a.address : ''127.0.0.1'') in [''0.0.0.0'',
-                ''::'']) && !((has(b.address) ? b.address : ''127.0.0.1'') in [''0.0.0.0'',
-                ''::''])) : (has(a.address) ? a.address : ''127.0.0.1'') != (has(b.address)
-                ? b.address : ''127.0.0.1''))))'
+              rule: '!has(self.http)||!has(self.tcp)||self.http.all(a,has(a.service)||has(a.hostnames)||self.tcp.all(b,has(b.service)||has(b.hostnames)||(has(a.port)&&has(b.port)?a.port!=b.port||((has(a.address)?a.address:''127.0.0.1'')!=(has(b.address)?b.address:''127.0.0.1'')&&!((has(a.address)?a.address:''127.0.0.1'')in[''0.0.0.0'',''::''])&&!((has(b.address)?b.address:''127.0.0.1'')in[''0.0.0.0'',''::''])):(has(a.address)?a.address:''127.0.0.1'')!=(has(b.address)?b.address:''127.0.0.1''))))'
             - message: listener names must be unique across http, tcp and udp
-              rule: '!has(self.http) || ((!has(self.tcp) || self.tcp.all(b, !self.http.exists(a,
-                a.name == b.name))) && (!has(self.udp) || self.udp.all(b, !self.http.exists(a,
-                a.name == b.name))))'
+              rule: '!has(self.http)||((!has(self.tcp)||self.tcp.all(b,!self.http.exists(a,a.name==b.name)))&&(!has(self.udp)||self.udp.all(b,!self.http.exists(a,a.name==b.name))))'
             - message: listener names must be unique across http, tcp and udp
-              rule: '!has(self.tcp) || !has(self.udp) || self.tcp.all(a, !self.udp.exists(b,
-                a.name == b.name))'
+              rule: '!has(self.tcp)||!has(self.udp)||self.tcp.all(a,!self.udp.exists(b,a.name==b.name))'
             - message: 'a listener must not use kv.port or 15471, which the key-value
                 store needs: change the listener''s port, or kv.port'
-              rule: '!has(self.kv) || !has(self.http) || self.http.all(l, !has(l.port)
-                || has(l.hostnames) || (l.port != 15471 && (l.port != self.kv.port
-                || !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'',
-                ''0.0.0.0'', ''::'']))))'
+              rule: '!has(self.kv)||!has(self.http)||self.http.all(l,!has(l.port)||has(l.hostnames)||(l.port!=15471&&(l.port!=self.kv.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))))'
             - message: 'a listener must not use kv.port or 15471, which the key-value
                 store needs: change the listener''s port, or kv.port'
-              rule: '!has(self.kv) || !has(self.tcp) || self.tcp.all(l, !has(l.port)
-                || has(l.hostnames) || (l.port != 15471 && (l.port != self.kv.port
-                || !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'',
-                ''0.0.0.0'', ''::'']))))'
+              rule: '!has(self.kv)||!has(self.tcp)||self.tcp.all(l,!has(l.port)||has(l.hostnames)||(l.port!=15471&&(l.port!=self.kv.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))))'
             - message: 'a listener must not use kv.redis.port: change one of the ports'
-              rule: '!has(self.kv) || !has(self.kv.redis) || !has(self.http) || self.http.all(l,
-                !has(l.port) || has(l.hostnames) || l.port != self.kv.redis.port ||
-                !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'',
-                ''0.0.0.0'', ''::'']))'
+              rule: '!has(self.kv)||!has(self.kv.redis)||!has(self.http)||self.http.all(l,!has(l.port)||has(l.hostnames)||l.port!=self.kv.redis.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))'
             - message: 'a listener must not use kv.redis.port: change one of the ports'
-              rule: '!has(self.kv) || !has(self.kv.redis) || !has(self.tcp) || self.tcp.all(l,
-                !has(l.port) || has(l.hostnames) || l.port != self.kv.redis.port ||
-                !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'',
-                ''0.0.0.0'', ''::'']))'
+              rule: '!has(self.kv)||!has(self.kv.redis)||!has(self.tcp)||self.tcp.all(l,!has(l.port)||has(l.hostnames)||l.port!=self.kv.redis.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))'
             - message: 'kv.snapshot.mountPath must be in a volume that the sidecar
                 can write to: add the volume to injection.volumeMounts'
-              rule: '!has(self.kv) || !has(self.kv.snapshot) || self.injection.volumeMounts.exists(m,
-                !(has(m.readOnly) ? m.readOnly : false) && (self.kv.snapshot.mountPath
-                + ''/'').startsWith(m.mountPath + ''/''))'
+              rule: '!has(self.kv)||!has(self.kv.snapshot)||self.injection.volumeMounts.exists(m,!(has(m.readOnly)?m.readOnly:false)&&(self.kv.snapshot.mountPath+''/'').startsWith(m.mountPath+''/''))'
             - message: 'injection.resources.limits.memory must be at least 32Mi more
                 than kv.maxSize: raise the limit, or lower maxSize'
-              rule: '!has(self.kv) || !has(self.injection.resources.limits.memory)
-                || quantity(string(self.injection.resources.limits.memory)).compareTo(quantity(string(self.kv.maxSize)).add(quantity(''32Mi'')))
-                >= 0'
+              rule: '!has(self.kv)||!has(self.injection.resources.limits.memory)||quantity(string(self.injection.resources.limits.memory)).compareTo(quantity(string(self.kv.maxSize)).add(quantity(''32Mi'')))>=0'
             - message: cache.name and kv.name must be equal, because cache groups
                 and kv find their peers under one name
-              rule: '!has(self.http) || self.http.all(a, !has(a.cache) || !has(a.cache.group)
-                || !has(a.cache.name) || (has(self.kv) ? has(self.kv.name) && self.kv.name
-                == a.cache.name : self.http.all(b, !has(b.cache) || !has(b.cache.group)
-                || !has(b.cache.name) || b.cache.name == a.cache.name)))'
+              rule: '!has(self.http)||self.http.all(a,!has(a.cache)||!has(a.cache.group)||!has(a.cache.name)||(has(self.kv)?has(self.kv.name)&&self.kv.name==a.cache.name:self.http.all(b,!has(b.cache)||!has(b.cache.group)||!has(b.cache.name)||b.cache.name==a.cache.name)))'
             - message: 'a file sourced from a key requires the key-value store: kv
                 must be set'
-              rule: '!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key)
-                && (!has(i.template) || i.template.values.all(v, !has(v.key) && !has(v.prefix))))'
+              rule: '!has(self.files)||has(self.kv)||self.files.items.all(i,!has(i.key)&&(!has(i.template)||i.template.values.all(v,!has(v.key)&&!has(v.prefix))))'
             - message: 'a listener must not use port 15472 or 15473, which the mesh
                 needs: change the listener''s port'
-              rule: '!has(self.mesh) || !has(self.http) || self.http.all(l, !has(l.port)
-                || !(l.port in [15472, 15473]))'
+              rule: '!has(self.mesh)||!has(self.http)||self.http.all(l,!has(l.port)||!(l.port
+                in[15472,15473]))'
             - message: 'a listener must not use port 15472 or 15473, which the mesh
                 needs: change the listener''s port'
-              rule: '!has(self.mesh) || !has(self.tcp) || self.tcp.all(l, !has(l.port)
-                || !(l.port in [15472, 15473]))'
+              rule: '!has(self.mesh)||!has(self.tcp)||self.tcp.all(l,!has(l.port)||!(l.port
+                in[15472,15473]))'
             - message: 'kv.port must not be 15472 or 15473, which the mesh needs:
                 change kv.port'
-              rule: '!has(self.mesh) || !has(self.kv) || !(self.kv.port in [15472,
-                15473])'
+              rule: '!has(self.mesh)||!has(self.kv)||!(self.kv.port in[15472,15473])'
             - message: 'mesh needs a native sidecar, which starts before the application:
                 set injection.mode to Auto or Native'
-              rule: '!has(self.mesh) || self.injection.mode != ''Container'''
+              rule: '!has(self.mesh)||self.injection.mode!=''Container'''
             - message: s3 adds a listener named s3 on port 15469, so other listeners
                 must not use that name or port
-              rule: '!has(self.s3) || !has(self.http) || self.http.all(l, l.name !=
-                ''s3'' && (!has(l.port) || l.port != 15469))'
+              rule: '!has(self.s3)||!has(self.http)||self.http.all(l,l.name!=''s3''&&(!has(l.port)||l.port!=15469))'
             - message: s3.cache.name must equal kv.name and the names of other cache
                 groups, which find their peers under one name
-              rule: '!has(self.s3) || !has(self.s3.cache) || [self.s3.cache].all(c,
-                !has(c.group) || !has(c.name) || (has(self.kv) ? has(self.kv.name)
-                && self.kv.name == c.name : !has(self.http) || self.http.all(b, !has(b.cache)
-                || !has(b.cache.group) || !has(b.cache.name) || b.cache.name == c.name)))'
+              rule: '!has(self.s3)||!has(self.s3.cache)||[self.s3.cache].all(c,!has(c.group)||!has(c.name)||(has(self.kv)?has(self.kv.name)&&self.kv.name==c.name:!has(self.http)||self.http.all(b,!has(b.cache)||!has(b.cache.group)||!has(b.cache.name)||b.cache.name==c.name)))'
           status:
             description: The most recently observed status of the policy.
             nullable: true
@@ -8386,32 +7689,22 @@ spec:
               conditions:
                 default: []
                 description: Accepted, ResolvedRefs, Programmed and Ready are always
-                  present.
+                  present. See the policy reference.
                 items:
                   properties:
                     lastTransitionTime:
-                      description: lastTransitionTime is the last time the condition
-                        transitioned from one status to another.
                       format: date-time
                       type: string
                     message:
-                      description: message is a human readable message indicating
-                        details about the transition.
                       type: string
                     observedGeneration:
-                      description: observedGeneration represents the .metadata.generation
-                        that the condition was set based upon.
                       format: int64
                       type: integer
                     reason:
-                      description: reason contains a programmatic identifier indicating
-                        the reason for the condition's last transition.
                       type: string
                     status:
-                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
-                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -8609,7 +7902,7 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: a policy name must be at most 63 characters
-          rule: self.metadata.name.size() <= 63
+          rule: self.metadata.name.size()<=63
     served: true
     storage: true
     subresources:
@@ -8722,12 +8015,12 @@ spec:
                         default: ca.crt
                         description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
-                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        pattern: ^[-\w][-.\w]*$
                         type: string
                       name:
                         description: Name of the Secret.
                         maxLength: 253
-                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                     required:
                     - name
@@ -8736,7 +8029,7 @@ spec:
                     anyOf:
                     - enum:
                       - 1500ms, 5s, 1h30m...
-                    - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                     default: 1h
                     description: Lifetime of the credentials, from 15m to 12h.
                     maxLength: 32
@@ -8746,14 +8039,14 @@ spec:
                       which selects the STS endpoint.
                     maxLength: 64
                     nullable: true
-                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                     type: string
                   roleArn:
                     description: Role to assume, such as `arn:aws:iam::123456789012:role/orders`.
                     maxLength: 2048
                     minLength: 20
                     nullable: true
-                    pattern: ^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:[0-9]*:role/[-A-Za-z0-9+=,.@_/]+$
+                    pattern: ^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:\d*:role/[-A-Za-z0-9+=,.@_/]+$
                     type: string
                   sessionPolicy:
                     description: JSON session policy that further restricts the role.
@@ -8765,7 +8058,7 @@ spec:
                     anyOf:
                     - enum:
                       - http(s)://HOST[:PORT][/PATH]
-                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                     description: URL of the STS that exchanges the pod's token for
                       credentials, such as a VPC endpoint or MinIO. Defaults to the
                       endpoint for `region` in the role's partition.
@@ -8775,8 +8068,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: duration must be from 15m to 12h
-                  rule: duration(self.duration) >= duration('15m') && duration(self.duration)
-                    <= duration('12h')
+                  rule: duration(self.duration)>=duration('15m')&&duration(self.duration)<=duration('12h')
               capture:
                 description: How the sidecar intercepts traffic to Services. HostsFile
                   adds their names to the pod's hosts file. Redirect installs kernel
@@ -8818,33 +8110,26 @@ spec:
                           properties:
                             rateLimits:
                               not: {}
-                    description: Defaults for unset fields of HTTP listeners.
+                    description: Defaults for unset fields of HTTP listeners. See
+                      the policy reference.
                     properties:
                       accessLog:
-                        description: Logs one line per request to standard output.
                         nullable: true
                         properties:
                           errorsOnly:
-                            description: 'Logs only failures: a status of 400 or above,
-                              a missing or truncated response, or a failed check.'
                             type: boolean
                           format:
-                            description: 'Log format. Default: Json.'
                             enum:
                             - Json
                             - Text
                             type: string
                           of:
-                            description: 'Events to log: requests, health checks or
-                              both. Defaults to `Requests`.'
                             enum:
                             - Requests
                             - Checks
                             - All
                             type: string
                           redact:
-                            description: Additional query parameters to redact, matched
-                              case-insensitively.
                             items:
                               maxLength: 64
                               minLength: 1
@@ -8852,21 +8137,16 @@ spec:
                             maxItems: 16
                             type: array
                           sampleOneIn:
-                            description: 'Logs one in this many requests, chosen at
-                              random. Default: 1.'
                             maximum: 1000000
                             minimum: 1
                             type: integer
                           statuses:
-                            description: Logs only requests whose status matches one
-                              of these codes or ranges, such as `500-599`. Defaults
-                              to all requests.
                             items:
                               anyOf:
                               - enum:
                                 - 404, 200-299...
                               - multipleOf: 1
-                                pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                               maxLength: 7
                               maximum: 599
                               minimum: 100
@@ -8876,30 +8156,21 @@ spec:
                             x-kubernetes-validations:
                             - message: a range must be ascending, with the smaller
                                 code first, as in 200-299
-                              rule: self.all(entry, [entry].all(range, string(range).size()
-                                < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                              rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                         type: object
                       backendLimits:
-                        description: Concurrency limits per backend, for this sidecar.
                         properties:
                           maxConnections:
-                            description: Maximum open connections per backend, including
-                              idle ones. Defaults to unlimited.
                             maximum: 1000000
                             minimum: 1
                             nullable: true
                             type: integer
                           maxPending:
-                            description: Per-backend limit on connections being established,
-                              and on requests waiting for those connections. Defaults
-                              to unlimited.
                             maximum: 1000000
                             minimum: 1
                             nullable: true
                             type: integer
                           maxRequests:
-                            description: Maximum in-flight requests per backend. Defaults
-                              to unlimited.
                             maximum: 1000000
                             minimum: 1
                             nullable: true
@@ -8910,35 +8181,26 @@ spec:
                         - enum:
                           - 512Ki, 10Mi, 1.5Gi...
                         - multipleOf: 1
-                          pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
-                        description: Maximum request body size, such as `10Mi`; 0
-                          allows no body. Defaults to unlimited.
+                          pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                         maxLength: 24
                         maximum: 999999999
                         minimum: 0
                         nullable: true
                         x-kubernetes-int-or-string: true
                       rateLimits:
-                        description: Request rate limits.
                         items:
                           properties:
                             burst:
-                              description: Maximum burst of requests after an idle
-                                period. Defaults to the value of `requests`.
                               maximum: 100000
                               minimum: 1
                               nullable: true
                               type: integer
                             header:
-                              description: Header that groups requests when `scope`
-                                is `Header`, such as `X-Tenant`.
                               maxLength: 128
                               nullable: true
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             name:
-                              description: Name of the limit in responses, metrics
-                                and errors.
                               maxLength: 63
                               minLength: 1
                               type: string
@@ -8946,19 +8208,14 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                              description: 'Period that `requests` applies to. Default:
-                                1s.'
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               maxLength: 32
                               type: string
                             requests:
-                              description: Number of requests allowed per period (see
-                                `per`).
                               maximum: 1000000
                               minimum: 1
                               type: integer
                             scope:
-                              description: 'How requests are grouped. Default: Listener.'
                               enum:
                               - Listener
                               - Client
@@ -8972,15 +8229,12 @@ spec:
                           x-kubernetes-validations:
                           - message: name must consist of lower-case letters, digits
                               and dashes
-                            rule: self.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                            rule: self.name.matches('^[a-z0-9]+(-+[a-z0-9]+)*$')
                           - message: 'scope: Header needs header, and header needs
                               scope: Header'
-                            rule: '((has(self.scope) ? self.scope : ''Listener'')
-                              == ''Header'') == has(self.header)'
+                            rule: ((has(self.scope)?self.scope:'Listener')=='Header')==has(self.header)
                           - message: per must be longer than zero, and at most 24h
-                            rule: 'duration((has(self.per) ? self.per : ''1s'')) >
-                              duration(''0s'') && duration((has(self.per) ? self.per
-                              : ''1s'')) <= duration(''24h'')'
+                            rule: duration((has(self.per)?self.per:'1s'))>duration('0s')&&duration((has(self.per)?self.per:'1s'))<=duration('24h')
                         maxItems: 8
                         nullable: true
                         type: array
@@ -8988,76 +8242,57 @@ spec:
                         - name
                         x-kubernetes-list-type: map
                       tracing:
-                        description: Traces each request using W3C Trace Context.
                         nullable: true
                         properties:
                           export:
-                            description: Sends a span for each sampled request to
-                              an OpenTelemetry collector.
                             nullable: true
                             properties:
                               headersSecret:
-                                description: 'Secret with headers for the collector,
-                                  such as an API key, one `Name: value` per line.
-                                  See the policy reference.'
                                 nullable: true
                                 properties:
                                   key:
                                     maxLength: 253
-                                    pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                    pattern: ^[-\w][-.\w]*$
                                     type: string
                                   name:
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
                                 type: object
                               serviceName:
-                                description: 'Value of `service.name` in spans. Default:
-                                  sidecar.'
                                 maxLength: 255
                                 minLength: 1
                                 type: string
                               tls:
-                                description: TLS settings for an HTTPS URL. Defaults
-                                  to the system trust store (the Mozilla root CAs
-                                  in the sidecar image).
                                 nullable: true
                                 properties:
                                   caSecret:
-                                    description: Secret with the CA certificates used
-                                      to verify the server. Defaults to the Mozilla
-                                      root CAs. See the policy reference.
                                     nullable: true
                                     properties:
                                       key:
                                         maxLength: 253
-                                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                        pattern: ^[-\w][-.\w]*$
                                         type: string
                                       name:
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - name
                                     type: object
                                   clientCertificateSecret:
-                                    description: Secret of type `kubernetes.io/tls`
-                                      with a client certificate, for servers that
-                                      require one. See the policy reference.
                                     nullable: true
                                     properties:
                                       name:
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - name
                                     type: object
                                   identity:
-                                    description: Mutual TLS with operator-issued identities.
-                                      See the policy reference.
                                     nullable: true
                                     properties:
                                       accounts:
@@ -9065,7 +8300,7 @@ spec:
                                           anyOf:
                                           - enum:
                                             - NAMESPACE/ACCOUNT
-                                          - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                          - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                           maxLength: 317
                                           type: string
                                         maxItems: 64
@@ -9074,55 +8309,38 @@ spec:
                                         type: array
                                     type: object
                                   insecureSkipVerify:
-                                    description: 'Disables server verification, so
-                                      anyone on the path can read and modify traffic.
-                                      Default: false.'
                                     type: boolean
                                   maxVersion:
-                                    description: Maximum TLS version. Defaults to
-                                      `TLSv1.3`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   minVersion:
-                                    description: Minimum TLS version. Defaults to
-                                      `TLSv1.2`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   serverName:
-                                    description: Name to verify in the server's certificate
-                                      and send as SNI. Defaults to the server's DNS
-                                      name, `NAME.NAMESPACE.svc` for a Service, or
-                                      the IP of a static address.
                                     maxLength: 253
                                     nullable: true
-                                    pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                    pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                     type: string
                                 type: object
                                 x-kubernetes-validations:
                                 - message: 'caSecret cannot be used with insecureSkipVerify,
                                     which disables verification: remove one of them'
-                                  rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                    : false) || !has(self.caSecret)'
+                                  rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                                 - message: minVersion must not be newer than maxVersion
-                                  rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                    || self.minVersion <= self.maxVersion'
+                                  rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                                 - message: 'identity cannot be used with caSecret,
                                     clientCertificateSecret or insecureSkipVerify:
                                     remove them'
-                                  rule: '!has(self.identity) || !(has(self.caSecret)
-                                    || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                    ? self.insecureSkipVerify : false))'
+                                  rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                               url:
                                 anyOf:
                                 - enum:
                                   - http(s)://HOST[:PORT][/PATH]
-                                - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
-                                description: URL of the collector's traces endpoint,
-                                  such as `http://collector.observability:4318/v1/traces`.
+                                - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                 maxLength: 2048
                                 type: string
                             required:
@@ -9130,13 +8348,11 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: tls needs an https URL
-                              rule: '!has(self.tls) || self.url.startsWith(''https://'')'
+                              rule: '!has(self.tls)||self.url.startsWith(''https://'')'
                             - message: 'tls.identity is only for backends of sites
                                 and TCP listeners: remove it'
-                              rule: '!has(self.tls) || !has(self.tls.identity)'
+                              rule: '!has(self.tls)||!has(self.tls.identity)'
                           sampleOneIn:
-                            description: 'Samples one in this many new traces, chosen
-                              at random. Default: 1.'
                             maximum: 1000000
                             minimum: 1
                             type: integer
@@ -9169,12 +8385,12 @@ spec:
                             key:
                               description: Key that holds the content.
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the ConfigMap or Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - key
@@ -9191,7 +8407,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Maximum content size. Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
@@ -9212,7 +8428,7 @@ spec:
                           description: Path of the file, relative to `mountPath` in
                             a policy or `directory` in a configuration file.
                           maxLength: 200
-                          pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
+                          pattern: ^\.?\w[-\w.]*(/\.?\w[-\w.]*)*/?$
                           type: string
                         reload:
                           description: 'How to notify the application when the file
@@ -9230,7 +8446,7 @@ spec:
                               description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               nullable: true
-                              pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
+                              pattern: ^/[-\w.~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
                               description: Port on 127.0.0.1 to send the reload request
@@ -9259,7 +8475,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: Timeout for the request, at least 1s. Defaults
                                 to `30s`.
                               maxLength: 32
@@ -9269,8 +8485,7 @@ spec:
                           x-kubernetes-validations:
                           - message: either port and path, or signal and process are
                               required
-                            rule: has(self.port) != has(self.signal) && has(self.port)
-                              == has(self.path) && has(self.signal) == has(self.process)
+                            rule: has(self.port)!=has(self.signal)&&has(self.port)==has(self.path)&&has(self.signal)==has(self.process)
                         secret:
                           description: Key of a Secret in the policy's namespace.
                           nullable: true
@@ -9278,12 +8493,12 @@ spec:
                             key:
                               description: Key that holds the content.
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the ConfigMap or Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - key
@@ -9298,7 +8513,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: Delays an update until no value has changed
                                 for this long, so that related changes take effect
                                 together.
@@ -9322,12 +8537,12 @@ spec:
                                       key:
                                         description: Key that holds the content.
                                         maxLength: 253
-                                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                        pattern: ^[-\w][-.\w]*$
                                         type: string
                                       name:
                                         description: Name of the ConfigMap or Secret.
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - key
@@ -9349,7 +8564,7 @@ spec:
                                   name:
                                     description: Variable name in the template.
                                     maxLength: 63
-                                    pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                                    pattern: ^[A-Za-z_]\w*$
                                     type: string
                                   prefix:
                                     description: Key prefix in the key-value store.
@@ -9364,12 +8579,12 @@ spec:
                                       key:
                                         description: Key that holds the content.
                                         maxLength: 253
-                                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                        pattern: ^[-\w][-.\w]*$
                                         type: string
                                       name:
                                         description: Name of the ConfigMap or Secret.
                                         maxLength: 253
-                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                         type: string
                                     required:
                                     - key
@@ -9381,11 +8596,10 @@ spec:
                                 x-kubernetes-validations:
                                 - message: a value needs exactly one of key, prefix,
                                     configMap and secret
-                                  rule: '[has(self.key), has(self.prefix), has(self.configMap),
-                                    has(self.secret)].exists_one(set, set)'
+                                  rule: '[has(self.key),has(self.prefix),has(self.configMap),has(self.secret)].exists_one(set,set)'
                                 - message: 'default cannot be used with prefix, which
                                     is an empty map if it has no keys: remove default'
-                                  rule: '!has(self.prefix) || !has(self.default)'
+                                  rule: '!has(self.prefix)||!has(self.default)'
                               maxItems: 16
                               minItems: 1
                               type: array
@@ -9402,17 +8616,14 @@ spec:
                       x-kubernetes-validations:
                       - message: exactly one of key, configMap, secret and template
                           is required
-                        rule: '[has(self.key), has(self.configMap), has(self.secret),
-                          has(self.template)].exists_one(set, set)'
+                        rule: '[has(self.key),has(self.configMap),has(self.secret),has(self.template)].exists_one(set,set)'
                       - message: 'a path that ends with a slash is a directory of
                           all keys with a prefix, so key is required: set key, or
                           use a file name'
-                        rule: has(self.key) || !self.path.endsWith('/')
+                        rule: has(self.key)||!self.path.endsWith('/')
                       - message: maxSize must be greater than 0 and at most 1Mi, the
                           size limit of values and ConfigMaps
-                        rule: '[(has(self.maxSize) ? self.maxSize : ''1Mi'')].all(most,
-                          quantity(string(most)).compareTo(quantity(''1Mi'')) <= 0
-                          && string(most).matches(''[1-9]''))'
+                        rule: '[(has(self.maxSize)?self.maxSize:''1Mi'')].all(most,quantity(string(most)).compareTo(quantity(''1Mi''))<=0&&string(most).matches(''[1-9]''))'
                     maxItems: 64
                     minItems: 1
                     type: array
@@ -9424,13 +8635,13 @@ spec:
                       the pod's containers.
                     maxLength: 200
                     minLength: 2
-                    pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
+                    pattern: ^(/[-\w@%+=][-\w.@%+=]*)+$
                     type: string
                   startTimeout:
                     anyOf:
                     - enum:
                       - 1500ms, 5s, 1h30m...
-                    - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                     default: 30s
                     description: How long startup waits for missing files; `0s` disables
                       waiting.
@@ -9443,16 +8654,12 @@ spec:
                 x-kubernetes-validations:
                 - message: 'mountPath must not hide a system directory: choose another
                     one, such as /config'
-                  rule: '!(self.mountPath in [''/bin'', ''/etc'', ''/lib'', ''/lib64'',
-                    ''/run'', ''/sbin'', ''/usr'', ''/var'', ''/var/run'']) && ![''/dev'',
-                    ''/proc'', ''/sys''].exists(d, (self.mountPath + ''/'').startsWith(d
-                    + ''/''))'
+                  rule: '!(self.mountPath in[''/bin'',''/etc'',''/lib'',''/lib64'',''/run'',''/sbin'',''/usr'',''/var'',''/var/run''])&&![''/dev'',''/proc'',''/sys''].exists(d,(self.mountPath+''/'').startsWith(d+''/''))'
                 - message: startTimeout must be at most 9m
-                  rule: duration(self.startTimeout) <= duration('9m')
+                  rule: duration(self.startTimeout)<=duration('9m')
                 - message: 'a file''s path must not be a parent directory of another
                     file: change one of the paths'
-                  rule: self.items.all(a, !self.items.exists(b, b.path.startsWith(a.path
-                    + '/')))
+                  rule: self.items.all(a,!self.items.exists(b,b.path.startsWith(a.path+'/')))
               http:
                 default: []
                 description: HTTP listeners that the sidecar opens for the application.
@@ -9550,7 +8757,7 @@ spec:
                             - enum:
                               - 404, 200-299...
                             - multipleOf: 1
-                              pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                              pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                             maxLength: 7
                             maximum: 599
                             minimum: 100
@@ -9560,14 +8767,13 @@ spec:
                           x-kubernetes-validations:
                           - message: a range must be ascending, with the smaller code
                               first, as in 200-299
-                            rule: self.all(entry, [entry].all(range, string(range).size()
-                              < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                            rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                       type: object
                     address:
                       anyOf:
                       - enum:
                         - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
+                      - pattern: ^((22[0-3]|2[01]\d|1\d{2}|[1-9]\d?)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3}|0\.0\.0\.0|::|::1|unix:/[-\w./@%+=]*[-\w.@%+=])$
                       description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       type: string
@@ -9650,8 +8856,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: names or claims are required
-                              rule: (has(self.names) && size(self.names) > 0) || (has(self.claims)
-                                && size(self.claims) > 0)
+                              rule: (has(self.names)&&size(self.names)>0)||(has(self.claims)&&size(self.claims)>0)
                           maxItems: 16
                           nullable: true
                           type: array
@@ -9673,12 +8878,12 @@ spec:
                                   description: 'Key in the Secret that holds the API
                                     keys. Default: keys.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -9699,12 +8904,12 @@ spec:
                                   description: 'Key in the Secret that holds the htpasswd
                                     data. Default: auth.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -9735,7 +8940,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: 'Timeout for the service''s response, at
                                 most 1m. Default: 5s.'
                               maxLength: 32
@@ -9743,57 +8948,42 @@ spec:
                             tls:
                               description: TLS settings for an HTTPS URL. Defaults
                                 to the system trust store (the Mozilla root CAs in
-                                the sidecar image).
+                                the sidecar image). See the policy reference.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 identity:
-                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: 'ServiceAccounts that backends
-                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
-                                        Defaults to all accounts in the Services''
-                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
                                           - NAMESPACE/ACCOUNT
-                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                         maxLength: 317
                                         type: string
                                       maxItems: 64
@@ -9802,50 +8992,37 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. Default:
-                                    false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: Name to verify in the server's certificate
-                                    and send as SNI. Defaults to the server's DNS
-                                    name, `NAME.NAMESPACE.svc` for a Service, or the
-                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
-                                  pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                  pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                   type: string
                               type: object
                               x-kubernetes-validations:
                               - message: 'caSecret cannot be used with insecureSkipVerify,
                                   which disables verification: remove one of them'
-                                rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                  : false) || !has(self.caSecret)'
+                                rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                               - message: minVersion must not be newer than maxVersion
-                                rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                  || self.minVersion <= self.maxVersion'
+                                rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret
                                   or insecureSkipVerify: remove them'
-                                rule: '!has(self.identity) || !(has(self.caSecret)
-                                  || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                  ? self.insecureSkipVerify : false))'
+                                rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                             url:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: URL of the service.
                               maxLength: 2048
                               type: string
@@ -9854,15 +9031,13 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: tls needs an https URL
-                            rule: '!has(self.tls) || self.url.startsWith(''https://'')'
+                            rule: '!has(self.tls)||self.url.startsWith(''https://'')'
                           - message: 'tls.identity is only for backends of sites and
                               TCP listeners: remove it'
-                            rule: '!has(self.tls) || !has(self.tls.identity)'
+                            rule: '!has(self.tls)||!has(self.tls.identity)'
                           - message: timeout must be longer than zero, and at most
                               1m
-                            rule: 'duration((has(self.timeout) ? self.timeout : ''5s''))
-                              > duration(''0s'') && duration((has(self.timeout) ?
-                              self.timeout : ''5s'')) <= duration(''1m'')'
+                            rule: duration((has(self.timeout)?self.timeout:'5s'))>duration('0s')&&duration((has(self.timeout)?self.timeout:'5s'))<=duration('1m')
                         jwt:
                           description: Authenticates clients by a JSON Web Token (JWT).
                           nullable: true
@@ -9935,7 +9110,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - 1500ms, 5s, 1h30m...
-                                  - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                  - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                   description: 'Interval between fetches of `url`,
                                     from 10s to 24h. Default: 5m.'
                                   maxLength: 32
@@ -9948,12 +9123,12 @@ spec:
                                       description: 'Key in the Secret that holds the
                                         JSON key set. Default: jwks.json.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
                                       description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
@@ -9961,58 +9136,42 @@ spec:
                                 tls:
                                   description: TLS settings for an HTTPS URL. Defaults
                                     to the system trust store (the Mozilla root CAs
-                                    in the sidecar image).
+                                    in the sidecar image). See the policy reference.
                                   nullable: true
                                   properties:
                                     caSecret:
-                                      description: Secret with the CA certificates
-                                        used to verify the server. Defaults to the
-                                        Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
-                                          description: 'Key in the Secret that holds
-                                            the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
-                                          pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                          pattern: ^[-\w][-.\w]*$
                                           type: string
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
-                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                          pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                           type: string
                                       required:
                                       - name
                                       type: object
                                     clientCertificateSecret:
-                                      description: Secret of type `kubernetes.io/tls`
-                                        with a client certificate, for servers that
-                                        require one.
                                       nullable: true
                                       properties:
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
-                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                          pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                           type: string
                                       required:
                                       - name
                                       type: object
                                     identity:
-                                      description: Mutual TLS with operator-issued
-                                        identities.
                                       nullable: true
                                       properties:
                                         accounts:
-                                          description: 'ServiceAccounts that backends
-                                            may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
-                                            Defaults to all accounts in the Services''
-                                            namespaces.'
                                           items:
                                             anyOf:
                                             - enum:
                                               - NAMESPACE/ACCOUNT
-                                            - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                            - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                             maxLength: 317
                                             type: string
                                           maxItems: 64
@@ -10021,53 +9180,38 @@ spec:
                                           type: array
                                       type: object
                                     insecureSkipVerify:
-                                      description: 'Disables server verification,
-                                        so anyone on the path can read and modify
-                                        traffic. Default: false.'
                                       type: boolean
                                     maxVersion:
-                                      description: Maximum TLS version. Defaults to
-                                        `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
-                                      description: Minimum TLS version. Defaults to
-                                        `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
-                                      description: Name to verify in the server's
-                                        certificate and send as SNI. Defaults to the
-                                        server's DNS name, `NAME.NAMESPACE.svc` for
-                                        a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
-                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       type: string
                                   type: object
                                   x-kubernetes-validations:
                                   - message: 'caSecret cannot be used with insecureSkipVerify,
                                       which disables verification: remove one of them'
-                                    rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                      : false) || !has(self.caSecret)'
+                                    rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                                   - message: minVersion must not be newer than maxVersion
-                                    rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                      || self.minVersion <= self.maxVersion'
+                                    rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                                   - message: 'identity cannot be used with caSecret,
                                       clientCertificateSecret or insecureSkipVerify:
                                       remove them'
-                                    rule: '!has(self.identity) || !(has(self.caSecret)
-                                      || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                      ? self.insecureSkipVerify : false))'
+                                    rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                                 url:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: URL of the key set.
                                   maxLength: 2048
                                   nullable: true
@@ -10075,21 +9219,19 @@ spec:
                               type: object
                               x-kubernetes-validations:
                               - message: exactly one of secret and url is required
-                                rule: has(self.secret) != has(self.url)
+                                rule: has(self.secret)!=has(self.url)
                               - message: tls needs an https URL
-                                rule: '!has(self.tls) || (has(self.url) && self.url.startsWith(''https://''))'
+                                rule: '!has(self.tls)||(has(self.url)&&self.url.startsWith(''https://''))'
                               - message: 'tls.identity is only for backends of sites
                                   and TCP listeners: remove it'
-                                rule: '!has(self.tls) || !has(self.tls.identity)'
+                                rule: '!has(self.tls)||!has(self.tls.identity)'
                               - message: refresh must be 10s to 24h
-                                rule: 'duration((has(self.refresh) ? self.refresh
-                                  : ''5m'')) >= duration(''10s'') && duration((has(self.refresh)
-                                  ? self.refresh : ''5m'')) <= duration(''24h'')'
+                                rule: duration((has(self.refresh)?self.refresh:'5m'))>=duration('10s')&&duration((has(self.refresh)?self.refresh:'5m'))<=duration('24h')
                             leeway:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: 'Allowed clock skew between the issuer
                                 and the sidecar. Default: 30s.'
                               maxLength: 32
@@ -10100,8 +9242,7 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: leeway must be at most 10m
-                            rule: 'duration((has(self.leeway) ? self.leeway : ''30s''))
-                              <= duration(''10m'')'
+                            rule: duration((has(self.leeway)?self.leeway:'30s'))<=duration('10m')
                         oidc:
                           description: Authenticates users by OpenID Connect browser
                             login.
@@ -10169,7 +9310,7 @@ spec:
                                         anyOf:
                                         - enum:
                                           - http(s)://HOST[:PORT][/PATH]
-                                        - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                        - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                         description: Issuer URL.
                                         maxLength: 2048
                                         type: string
@@ -10209,7 +9350,7 @@ spec:
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -10220,7 +9361,7 @@ spec:
                                 logged in.
                               maxLength: 253
                               nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                               type: string
                             emailClaim:
                               description: Claim that holds the user's email address.
@@ -10238,7 +9379,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Authorization endpoint, which browsers
                                     open to log in.
                                   maxLength: 2048
@@ -10248,7 +9389,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Logout endpoint, which browsers open
                                     to sign out.
                                   maxLength: 2048
@@ -10258,7 +9399,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Key set for verifying tokens, which
                                     the sidecar fetches.
                                   maxLength: 2048
@@ -10268,7 +9409,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
@@ -10277,7 +9418,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - http(s)://HOST[:PORT][/PATH]
-                                  - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                                  - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   description: UserInfo endpoint, which the sidecar
                                     calls for claims that the ID token lacks.
                                   maxLength: 2048
@@ -10303,7 +9444,7 @@ spec:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: Issuer URL, exactly as the issuer reports
                                 it.
                               maxLength: 2048
@@ -10314,14 +9455,14 @@ spec:
                               maxLength: 128
                               minLength: 2
                               nullable: true
-                              pattern: ^(/[A-Za-z0-9._~-]+)+$
+                              pattern: ^(/[\w.~-]+)+$
                               type: string
                             redirectHosts:
                               description: Additional hosts allowed as redirect targets
                                 after login or sign-out.
                               items:
                                 maxLength: 253
-                                pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
+                                pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}|\*))?$
                                 type: string
                               maxItems: 64
                               type: array
@@ -10329,7 +9470,7 @@ spec:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: URL that the issuer redirects to after
                                 login. Defaults to `/oauth2/callback` on the request's
                                 host.
@@ -10340,7 +9481,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: Interval at which the session and its claims
                                 are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
@@ -10359,7 +9500,7 @@ spec:
                               anyOf:
                               - enum:
                                 - 1500ms, 5s, 1h30m...
-                              - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                               description: 'Time after which a user must log in again,
                                 from 1m to 8760h. Default: 168h.'
                               maxLength: 32
@@ -10367,57 +9508,42 @@ spec:
                             tls:
                               description: TLS settings for an HTTPS issuer. Defaults
                                 to the system trust store (the Mozilla root CAs in
-                                the sidecar image).
+                                the sidecar image). See the policy reference.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 identity:
-                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: 'ServiceAccounts that backends
-                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
-                                        Defaults to all accounts in the Services''
-                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
                                           - NAMESPACE/ACCOUNT
-                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                         maxLength: 317
                                         type: string
                                       maxItems: 64
@@ -10426,66 +9552,49 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. Default:
-                                    false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: Name to verify in the server's certificate
-                                    and send as SNI. Defaults to the server's DNS
-                                    name, `NAME.NAMESPACE.svc` for a Service, or the
-                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
-                                  pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                  pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                   type: string
                               type: object
                               x-kubernetes-validations:
                               - message: 'caSecret cannot be used with insecureSkipVerify,
                                   which disables verification: remove one of them'
-                                rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                  : false) || !has(self.caSecret)'
+                                rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                               - message: minVersion must not be newer than maxVersion
-                                rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                  || self.minVersion <= self.maxVersion'
+                                rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret
                                   or insecureSkipVerify: remove them'
-                                rule: '!has(self.identity) || !(has(self.caSecret)
-                                  || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                  ? self.insecureSkipVerify : false))'
+                                rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                           required:
                           - clientSecret
                           - issuer
                           type: object
                           x-kubernetes-validations:
                           - message: tls needs an https issuer
-                            rule: '!has(self.tls) || self.issuer.startsWith(''https://'')'
+                            rule: '!has(self.tls)||self.issuer.startsWith(''https://'')'
                           - message: 'tls.identity is only for backends of sites and
                               TCP listeners: remove it'
-                            rule: '!has(self.tls) || !has(self.tls.identity)'
+                            rule: '!has(self.tls)||!has(self.tls.identity)'
                           - message: scopes must include openid, or the issuer does
                               not identify the user
-                            rule: '!has(self.scopes) || ''openid'' in self.scopes'
+                            rule: '!has(self.scopes)||''openid''in self.scopes'
                           - message: redirectUrl must have no query
-                            rule: '!has(self.redirectUrl) || !self.redirectUrl.contains(''?'')'
+                            rule: '!has(self.redirectUrl)||!self.redirectUrl.contains(''?'')'
                           - message: sessionLifetime and refresh must be 1m to 8760h
-                            rule: 'duration((has(self.sessionLifetime) ? self.sessionLifetime
-                              : ''168h'')) >= duration(''1m'') && duration((has(self.sessionLifetime)
-                              ? self.sessionLifetime : ''168h'')) <= duration(''8760h'')
-                              && (!has(self.refresh) || (duration(self.refresh) >=
-                              duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
+                            rule: duration((has(self.sessionLifetime)?self.sessionLifetime:'168h'))>=duration('1m')&&duration((has(self.sessionLifetime)?self.sessionLifetime:'168h'))<=duration('8760h')&&(!has(self.refresh)||(duration(self.refresh)>=duration('1m')&&duration(self.refresh)<=duration('8760h')))
                         public:
                           description: Requests that match any entry skip authentication.
                           items:
@@ -10559,45 +9668,33 @@ spec:
                                 x-kubernetes-validations:
                                 - message: value must be a path that begins with /,
                                     without //, /../, query or fragment
-                                  rule: (has(self.type) && self.type == 'RegularExpression')
-                                    || !has(self.value) || (self.value.startsWith('/')
-                                    && !self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
+                                  rule: (has(self.type)&&self.type=='RegularExpression')||!has(self.value)||(self.value.startsWith('/')&&!self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
                                 - message: value must be a regular expression in RE2
                                     syntax
-                                  rule: '!has(self.type) || self.type != ''RegularExpression''
-                                    || !has(self.value) || (''''.matches(self.value)
-                                    ? true : true)'
+                                  rule: '!has(self.type)||self.type!=''RegularExpression''||!has(self.value)||(''''.matches(self.value)?true:true)'
                             type: object
                             x-kubernetes-validations:
                             - message: a method or a path other than / is required,
                                 or every request would be public
-                              rule: has(self.method) || (has(self.path) && has(self.path.value)
-                                && self.path.value != '/') || (has(self.path) && has(self.path.type)
-                                && self.path.type == 'Exact')
+                              rule: has(self.method)||(has(self.path)&&has(self.path.value)&&self.path.value!='/')||(has(self.path)&&has(self.path.type)&&self.path.type=='Exact')
                           maxItems: 32
                           type: array
                       type: object
                       x-kubernetes-validations:
                       - message: at least one of apiKeys, jwt, basic, oidc, external
                           and clientCertificates is required
-                        rule: 'has(self.apiKeys) || has(self.jwt) || has(self.basic)
-                          || has(self.oidc) || has(self.external) || (has(self.clientCertificates)
-                          ? self.clientCertificates : false)'
+                        rule: has(self.apiKeys)||has(self.jwt)||has(self.basic)||has(self.oidc)||has(self.external)||(has(self.clientCertificates)?self.clientCertificates:false)
                       - message: apiKeys and jwt must use different headers
-                        rule: '!has(self.apiKeys) || !has(self.jwt) || (has(self.apiKeys.header)
-                          ? self.apiKeys.header : ''X-Api-Key'').lowerAscii() != (has(self.jwt.header)
-                          ? self.jwt.header : ''Authorization'').lowerAscii()'
+                        rule: '!has(self.apiKeys)||!has(self.jwt)||(has(self.apiKeys.header)?self.apiKeys.header:''X-Api-Key'').lowerAscii()!=(has(self.jwt.header)?self.jwt.header:''Authorization'').lowerAscii()'
                       - message: apiKeys must not use the Authorization header when
                           basic is set
-                        rule: '!has(self.apiKeys) || !has(self.basic) || (has(self.apiKeys.header)
-                          ? self.apiKeys.header : ''X-Api-Key'').lowerAscii() != ''authorization'''
+                        rule: '!has(self.apiKeys)||!has(self.basic)||(has(self.apiKeys.header)?self.apiKeys.header:''X-Api-Key'').lowerAscii()!=''authorization'''
                       - message: 'oidc and external cannot be used together: both
                           handle requests without credentials'
-                        rule: '!has(self.oidc) || !has(self.external)'
+                        rule: '!has(self.oidc)||!has(self.external)'
                       - message: claims need jwt or oidc, because only tokens have
                           them
-                        rule: has(self.jwt) || has(self.oidc) || !has(self.allow)
-                          || self.allow.all(rule, !has(rule.claims))
+                        rule: has(self.jwt)||has(self.oidc)||!has(self.allow)||self.allow.all(rule,!has(rule.claims))
                     backendLimits:
                       description: Concurrency limits per backend, for this sidecar.
                       properties:
@@ -10640,7 +9737,7 @@ spec:
                               maxLength: 80
                               not:
                                 not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                  pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                               type: string
                             maxItems: 16
                             minItems: 1
@@ -10662,7 +9759,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
@@ -10681,7 +9778,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Maximum time between lookups, regardless
                                   of the TTL. Defaults to `5m`.
                                 maxLength: 32
@@ -10693,8 +9790,7 @@ spec:
                             x-kubernetes-validations:
                             - message: 'port is required for address records, and
                                 must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record
-                                == 'Srv')
+                              rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                           service:
                             description: The endpoints of a Kubernetes Service.
                             nullable: true
@@ -10703,7 +9799,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 description: Name of the Service, such as `api`, without
                                   its namespace or domain.
                                 maxLength: 63
@@ -10713,7 +9809,7 @@ spec:
                                   the policy's namespace.
                                 maxLength: 63
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               port:
                                 anyOf:
@@ -10726,7 +9822,7 @@ spec:
                                 maximum: 65535
                                 minimum: 1
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 x-kubernetes-int-or-string: true
                             required:
                             - name
@@ -10742,8 +9838,7 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                            set)'
+                          rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                       maxItems: 4
                       minItems: 1
                       type: array
@@ -10793,12 +9888,12 @@ spec:
                               description: 'Key in the Secret that holds the PEM certificates.
                                 Default: ca.crt.'
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -10808,7 +9903,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: Maximum total size of responses in the bucket;
                             for the disk, use `local.capacity`. Defaults to `100Gi`.
                           maxLength: 24
@@ -10823,7 +9918,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -10832,7 +9927,7 @@ spec:
                           anyOf:
                           - enum:
                             - http(s)://HOST[:PORT][/PATH]
-                          - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                          - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           description: URL of an S3-compatible store for a cache that
                             pods share, such as `http://minio-cache.storage:9000`.
                           maxLength: 2048
@@ -10856,7 +9951,7 @@ spec:
                                     name:
                                       description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
@@ -10864,7 +9959,7 @@ spec:
                                 region:
                                   description: Signing region of the backends.
                                   maxLength: 64
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                   type: string
                               required:
                               - region
@@ -10877,7 +9972,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Memory for responses being written to the
                             disk, and again for those being written to the bucket.
                             Default: 32Mi.'
@@ -10902,14 +9997,14 @@ spec:
                                     whose name is `policy`.
                                   maxLength: 317
                                   nullable: true
-                                  pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                  pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                   type: string
                                 policy:
                                   description: The members' `cache.name`, which defaults
                                     to the name of their SidecarPolicy in the same
                                     namespace.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - policy
@@ -10927,7 +10022,7 @@ spec:
                                 that may read through the group.
                               items:
                                 maxLength: 317
-                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 type: string
                               maxItems: 64
                               type: array
@@ -10960,7 +10055,7 @@ spec:
                               - enum:
                                 - 512Ki, 10Mi, 1.5Gi...
                               - multipleOf: 1
-                                pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                                pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                               description: 'Maximum disk space, at least 1Mi. Default:
                                 1Gi.'
                               maxLength: 24
@@ -10980,7 +10075,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Maximum size of a response in the bucket.
                             Default: 4Gi.'
                           maxLength: 24
@@ -10993,7 +10088,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: 'Minimum size of a response in the bucket.
                             Default: 1Mi.'
                           maxLength: 24
@@ -11007,7 +10102,7 @@ spec:
                             the policy's name.
                           maxLength: 55
                           nullable: true
-                          pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                          pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                           type: string
                         publicPrefixes:
                           description: Path prefixes, `/PATH` or `HOST/PATH`, that
@@ -11028,7 +10123,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Time for which a client that a backend has
                             allowed to read an object gets hits without another request
                             to a backend. Defaults to `0s`.
@@ -11039,7 +10134,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Time to wait for the store''s first byte before
                             falling back to a backend. Default: 250ms.'
                           maxLength: 32
@@ -11048,17 +10143,12 @@ spec:
                       x-kubernetes-validations:
                       - message: maxSize must be at most 4Gi, because an object is
                           stored in one piece
-                        rule: '[(has(self.maxSize) ? self.maxSize : ''4Gi'')].all(most,
-                          quantity(string(most)).compareTo(quantity(''4Gi'')) <= 0)'
+                        rule: '[(has(self.maxSize)?self.maxSize:''4Gi'')].all(most,quantity(string(most)).compareTo(quantity(''4Gi''))<=0)'
                       - message: minSize must not be larger than maxSize
-                        rule: '[(has(self.minSize) ? self.minSize : ''1Mi'')].all(least,
-                          [(has(self.maxSize) ? self.maxSize : ''4Gi'')].all(most,
-                          quantity(string(least)).compareTo(quantity(string(most)))
-                          <= 0))'
+                        rule: '[(has(self.minSize)?self.minSize:''1Mi'')].all(least,[(has(self.maxSize)?self.maxSize:''4Gi'')].all(most,quantity(string(least)).compareTo(quantity(string(most)))<=0))'
                       - message: 'endpoint, bucket and credentialsSecret belong together:
                           set all three, or none to cache only on local disk'
-                        rule: has(self.endpoint) == has(self.bucket) && has(self.bucket)
-                          == has(self.credentialsSecret)
+                        rule: has(self.endpoint)==has(self.bucket)&&has(self.bucket)==has(self.credentialsSecret)
                     downAnswer:
                       description: 'Response sent when no backend can serve a request.
                         Default: Text.'
@@ -11093,7 +10183,7 @@ spec:
                             - enum:
                               - 404, 200-299...
                             - multipleOf: 1
-                              pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                              pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                             maxLength: 7
                             maximum: 599
                             minimum: 100
@@ -11104,8 +10194,7 @@ spec:
                           x-kubernetes-validations:
                           - message: a range must be ascending, with the smaller code
                               first, as in 200-299
-                            rule: self.all(entry, [entry].all(range, string(range).size()
-                              < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                            rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                         followRedirects:
                           description: Follows up to 10 redirects to the same backend.
                           type: boolean
@@ -11132,7 +10221,7 @@ spec:
                           anyOf:
                           - enum:
                             - HOST or HOST:PORT
-                          - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                          - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                           description: Host header of the check, for servers with
                             virtual hosts. Defaults to the backend's address.
                           maxLength: 259
@@ -11153,7 +10242,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between checks of a backend. Default:
                             5s.'
                           maxLength: 32
@@ -11204,7 +10293,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
@@ -11217,12 +10306,10 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')
-                          && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                        rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: lastSitePath and host need path, because they apply
                           to HTTP checks; grpc allows host but not path
-                        rule: 'has(self.path) ? !has(self.grpc) : !has(self.lastSitePath)
-                          && (has(self.grpc) || !has(self.host))'
+                        rule: has(self.path)?!has(self.grpc):!has(self.lastSitePath)&&(has(self.grpc)||!has(self.host))
                     hostnames:
                       description: Intercepts traffic to an external host such as
                         `db.example.com` on `port`.
@@ -11240,10 +10327,10 @@ spec:
                       x-kubernetes-validations:
                       - message: 'localhost is the pod itself and cannot be captured:
                           use another name'
-                        rule: '!(''localhost'' in self)'
+                        rule: '!(''localhost''in self)'
                       - message: 'an IP address bypasses name resolution and cannot
                           be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
+                        rule: self.all(name,name.matches('[a-z-]'))
                     http2:
                       description: Stream limits, flow-control windows and keepalive
                         of HTTP/2 connections, from clients and to backends.
@@ -11260,7 +10347,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: Receive window of a client or backend connection,
                             from 64Ki to 1Gi. Defaults to `8Mi`.
                           maxLength: 24
@@ -11279,7 +10366,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Sends a keepalive PING on a backend connection
                             that has calls in flight and has been silent for this
                             long; at least 1s.
@@ -11290,7 +10377,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Closes the connection if a keepalive PING is
                             not answered within this time. Defaults to `20s`.
                           maxLength: 32
@@ -11301,7 +10388,7 @@ spec:
                           - enum:
                             - 512Ki, 10Mi, 1.5Gi...
                           - multipleOf: 1
-                            pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                            pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           description: Max stream receive window on client and backend
                             connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
@@ -11312,27 +10399,19 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: streamWindow must be from 64Ki to 1Gi
-                        rule: '!has(self.streamWindow) || [self.streamWindow].all(window,
-                          quantity(string(window)).compareTo(quantity(''64Ki'')) >=
-                          0 && quantity(string(window)).compareTo(quantity(''1Gi''))
-                          <= 0)'
+                        rule: '!has(self.streamWindow)||[self.streamWindow].all(window,quantity(string(window)).compareTo(quantity(''64Ki''))>=0&&quantity(string(window)).compareTo(quantity(''1Gi''))<=0)'
                       - message: connectionWindow must be from 64Ki to 1Gi
-                        rule: '!has(self.connectionWindow) || [self.connectionWindow].all(window,
-                          quantity(string(window)).compareTo(quantity(''64Ki'')) >=
-                          0 && quantity(string(window)).compareTo(quantity(''1Gi''))
-                          <= 0)'
+                        rule: '!has(self.connectionWindow)||[self.connectionWindow].all(window,quantity(string(window)).compareTo(quantity(''64Ki''))>=0&&quantity(string(window)).compareTo(quantity(''1Gi''))<=0)'
                       - message: pingInterval must be at least 1s
-                        rule: '!has(self.pingInterval) || duration(self.pingInterval)
-                          >= duration(''1s'')'
+                        rule: '!has(self.pingInterval)||duration(self.pingInterval)>=duration(''1s'')'
                       - message: pingTimeout must be greater than zero
-                        rule: '!has(self.pingTimeout) || duration(self.pingTimeout)
-                          > duration(''0s'')'
+                        rule: '!has(self.pingTimeout)||duration(self.pingTimeout)>duration(''0s'')'
                     maxBodySize:
                       anyOf:
                       - enum:
                         - 512Ki, 10Mi, 1.5Gi...
                       - multipleOf: 1
-                        pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                        pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                       description: Maximum request body size, such as `10Mi`; 0 allows
                         no body. Defaults to unlimited.
                       maxLength: 24
@@ -11343,7 +10422,7 @@ spec:
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     onClientClose:
                       description: 'How to handle a request whose client has half-closed
@@ -11359,7 +10438,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
@@ -11379,7 +10458,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Maximum duration of an ejection. Default:
                             5m.'
                           maxLength: 32
@@ -11388,10 +10467,7 @@ spec:
                       x-kubernetes-validations:
                       - message: baseEjectionTime must be longer than zero and at
                           most maxEjectionTime
-                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime
-                          : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime)
-                          ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
-                          ? self.maxEjectionTime : ''5m''))'
+                        rule: (has(self.baseEjectionTime)?self.baseEjectionTime:'30s').matches('[1-9]')&&duration((has(self.baseEjectionTime)?self.baseEjectionTime:'30s'))<=duration((has(self.maxEjectionTime)?self.maxEjectionTime:'5m'))
                     port:
                       description: Port to listen on.
                       maximum: 65535
@@ -11401,7 +10477,7 @@ spec:
                       x-kubernetes-validations:
                       - message: 'port must not be 15470, where the sidecar serves
                           /live, /ready and /metrics: choose another'
-                        rule: self != 15470
+                        rule: self!=15470
                     proxyProtocol:
                       description: PROXY protocol settings.
                       properties:
@@ -11438,7 +10514,7 @@ spec:
                             anyOf:
                             - enum:
                               - 1500ms, 5s, 1h30m...
-                            - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                            - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                             description: 'Period that `requests` applies to. Default:
                               1s.'
                             maxLength: 32
@@ -11464,14 +10540,12 @@ spec:
                         x-kubernetes-validations:
                         - message: name must consist of lower-case letters, digits
                             and dashes
-                          rule: self.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                          rule: self.name.matches('^[a-z0-9]+(-+[a-z0-9]+)*$')
                         - message: 'scope: Header needs header, and header needs scope:
                             Header'
-                          rule: '((has(self.scope) ? self.scope : ''Listener'') ==
-                            ''Header'') == has(self.header)'
+                          rule: ((has(self.scope)?self.scope:'Listener')=='Header')==has(self.header)
                         - message: per must be longer than zero, and at most 24h
-                          rule: 'duration((has(self.per) ? self.per : ''1s'')) > duration(''0s'')
-                            && duration((has(self.per) ? self.per : ''1s'')) <= duration(''24h'')'
+                          rule: duration((has(self.per)?self.per:'1s'))>duration('0s')&&duration((has(self.per)?self.per:'1s'))<=duration('24h')
                       maxItems: 8
                       nullable: true
                       type: array
@@ -11493,7 +10567,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Minimum delay before a retry. Defaults to no
                             delay.
                           maxLength: 32
@@ -11597,7 +10671,7 @@ spec:
                                           allowOrigins:
                                             items:
                                               maxLength: 253
-                                              pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
+                                              pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:\d{1,5})?)$
                                               type: string
                                             maxItems: 64
                                             type: array
@@ -11720,7 +10794,7 @@ spec:
                                           hostname:
                                             maxLength: 253
                                             nullable: true
-                                            pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                            pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                             type: string
                                           path:
                                             nullable: true
@@ -11839,7 +10913,7 @@ spec:
                                           hostname:
                                             maxLength: 253
                                             nullable: true
-                                            pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                            pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                             type: string
                                           path:
                                             nullable: true
@@ -11947,7 +11021,7 @@ spec:
                                         or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
-                                        pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
+                                        pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:\d{1,5})?)$
                                         type: string
                                       maxItems: 64
                                       type: array
@@ -12034,10 +11108,7 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot
                                       be changed, nor can Host: use URLRewrite for
                                       Host'
-                                    rule: '[has(self.set) ? self.set.map(h, h.name)
-                                      : [], has(self.add) ? self.add.map(h, h.name)
-                                      : [], has(self.remove) ? self.remove : []].all(names,
-                                      names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
+                                    rule: '[has(self.set)?self.set.map(h,h.name):[],has(self.add)?self.add.map(h,h.name):[],has(self.remove)?self.remove:[]].all(names,names.all(n,!n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
                                   description: Mirrors requests to another site.
                                   nullable: true
@@ -12106,12 +11177,10 @@ spec:
                                   type: object
                                   x-kubernetes-validations:
                                   - message: only one of percent and fraction is allowed
-                                    rule: '!has(self.percent) || !has(self.fraction)'
+                                    rule: '!has(self.percent)||!has(self.fraction)'
                                   - message: 'fraction must not be more than 1: lower
                                       numerator, or raise denominator'
-                                    rule: '!has(self.fraction) || self.fraction.numerator
-                                      <= (has(self.fraction.denominator) ? self.fraction.denominator
-                                      : 100)'
+                                    rule: '!has(self.fraction)||self.fraction.numerator<=(has(self.fraction.denominator)?self.fraction.denominator:100)'
                                 requestRedirect:
                                   description: Responds with a redirect.
                                   nullable: true
@@ -12121,7 +11190,7 @@ spec:
                                         a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
-                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       type: string
                                     path:
                                       description: Replacement path.
@@ -12159,9 +11228,7 @@ spec:
                                       x-kubernetes-validations:
                                       - message: path must set exactly the field that
                                           matches its type
-                                        rule: has(self.replaceFullPath) == (self.type
-                                          == 'ReplaceFullPath') && has(self.replacePrefixMatch)
-                                          == (self.type == 'ReplacePrefixMatch')
+                                        rule: has(self.replaceFullPath)==(self.type=='ReplaceFullPath')&&has(self.replacePrefixMatch)==(self.type=='ReplacePrefixMatch')
                                     port:
                                       description: Port to redirect to. Defaults to
                                         the port of `scheme` if that is set, or else
@@ -12193,20 +11260,18 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
-                                  description: Modifies response headers.
+                                  description: Modifies response headers. See the
+                                    policy reference.
                                   nullable: true
                                   properties:
                                     add:
-                                      description: Headers to append to existing values.
                                       items:
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -12220,7 +11285,6 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
-                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -12229,17 +11293,13 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
-                                      description: Headers to set, replacing existing
-                                        values.
                                       items:
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             pattern: ^[^\x00-\x1F\x7F]+$
                                             type: string
@@ -12257,10 +11317,7 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot
                                       be changed, nor can Host: use URLRewrite for
                                       Host'
-                                    rule: '[has(self.set) ? self.set.map(h, h.name)
-                                      : [], has(self.add) ? self.add.map(h, h.name)
-                                      : [], has(self.remove) ? self.remove : []].all(names,
-                                      names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
+                                    rule: '[has(self.set)?self.set.map(h,h.name):[],has(self.add)?self.add.map(h,h.name):[],has(self.remove)?self.remove:[]].all(names,names.all(n,!n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
                                   description: Type of the filter.
                                   enum:
@@ -12279,7 +11336,7 @@ spec:
                                       description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
-                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       type: string
                                     path:
                                       description: Replacement path.
@@ -12317,9 +11374,7 @@ spec:
                                       x-kubernetes-validations:
                                       - message: path must set exactly the field that
                                           matches its type
-                                        rule: has(self.replaceFullPath) == (self.type
-                                          == 'ReplaceFullPath') && has(self.replacePrefixMatch)
-                                          == (self.type == 'ReplacePrefixMatch')
+                                        rule: has(self.replaceFullPath)==(self.type=='ReplaceFullPath')&&has(self.replacePrefixMatch)==(self.type=='ReplacePrefixMatch')
                                   type: object
                               required:
                               - type
@@ -12327,13 +11382,7 @@ spec:
                               x-kubernetes-validations:
                               - message: a filter must set exactly the field that
                                   matches its type
-                                rule: has(self.requestHeaderModifier) == (self.type
-                                  == 'RequestHeaderModifier') && has(self.responseHeaderModifier)
-                                  == (self.type == 'ResponseHeaderModifier') && has(self.requestRedirect)
-                                  == (self.type == 'RequestRedirect') && has(self.urlRewrite)
-                                  == (self.type == 'URLRewrite') && has(self.requestMirror)
-                                  == (self.type == 'RequestMirror') && has(self.cors)
-                                  == (self.type == 'CORS')
+                                rule: has(self.requestHeaderModifier)==(self.type=='RequestHeaderModifier')&&has(self.responseHeaderModifier)==(self.type=='ResponseHeaderModifier')&&has(self.requestRedirect)==(self.type=='RequestRedirect')&&has(self.urlRewrite)==(self.type=='URLRewrite')&&has(self.requestMirror)==(self.type=='RequestMirror')&&has(self.cors)==(self.type=='CORS')
                             maxItems: 8
                             minItems: 1
                             type: array
@@ -12378,8 +11427,7 @@ spec:
                                     x-kubernetes-validations:
                                     - message: value must be a regular expression
                                         in RE2 syntax
-                                      rule: '!has(self.type) || self.type != ''RegularExpression''
-                                        || (''''.matches(self.value) ? true : true)'
+                                      rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
                                   type: array
                                   x-kubernetes-list-map-keys:
@@ -12423,33 +11471,25 @@ spec:
                                   x-kubernetes-validations:
                                   - message: value must be a path that begins with
                                       /, without //, /../, query or fragment
-                                    rule: (has(self.type) && self.type == 'RegularExpression')
-                                      || !has(self.value) || (self.value.startsWith('/')
-                                      && !self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
+                                    rule: (has(self.type)&&self.type=='RegularExpression')||!has(self.value)||(self.value.startsWith('/')&&!self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))
                                   - message: value must be a regular expression in
                                       RE2 syntax
-                                    rule: '!has(self.type) || self.type != ''RegularExpression''
-                                      || !has(self.value) || (''''.matches(self.value)
-                                      ? true : true)'
+                                    rule: '!has(self.type)||self.type!=''RegularExpression''||!has(self.value)||(''''.matches(self.value)?true:true)'
                                 queryParams:
-                                  description: Query parameters to match.
+                                  description: Query parameters to match. See the
+                                    policy reference.
                                   items:
                                     properties:
                                       name:
-                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
-                                        description: How to compare the value. Defaults
-                                          to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
-                                        description: Value or regular expression to
-                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -12460,8 +11500,7 @@ spec:
                                     x-kubernetes-validations:
                                     - message: value must be a regular expression
                                         in RE2 syntax
-                                      rule: '!has(self.type) || self.type != ''RegularExpression''
-                                        || (''''.matches(self.value) ? true : true)'
+                                      rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
                                   type: array
                                   x-kubernetes-list-map-keys:
@@ -12501,7 +11540,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Minimum delay before a retry. Defaults
                                   to no delay.
                                 maxLength: 32
@@ -12567,7 +11606,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
@@ -12627,8 +11666,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: exactly one of user, header and cookie is required
-                              rule: 'has(self.user) ? !has(self.header) && !has(self.cookie)
-                                : has(self.header) != has(self.cookie)'
+                              rule: has(self.user)?!has(self.header)&&!has(self.cookie):has(self.header)!=has(self.cookie)
                           timeouts:
                             description: Timeouts for this route, overriding the listener's.
                             properties:
@@ -12636,7 +11674,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Per-try timeout, until the end of the
                                   response.
                                 maxLength: 32
@@ -12646,7 +11684,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Timeout for the entire request, including
                                   retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
@@ -12659,28 +11697,18 @@ spec:
                         x-kubernetes-validations:
                         - message: 'backendRefs cannot be used with a RequestRedirect,
                             which sends nothing to backends: remove one of them'
-                          rule: '!has(self.filters) || !self.filters.exists(f, f.type
-                            == ''RequestRedirect'') || !has(self.backendRefs)'
+                          rule: '!has(self.filters)||!self.filters.exists(f,f.type==''RequestRedirect'')||!has(self.backendRefs)'
                         - message: 'a route must not have two filters of the same
                             type: merge them into one'
-                          rule: '!has(self.filters) || [''RequestHeaderModifier'',
-                            ''ResponseHeaderModifier'', ''RequestRedirect'', ''URLRewrite'',
-                            ''CORS''].all(t, self.filters.filter(f, f.type == t).size()
-                            < 2)'
+                          rule: '!has(self.filters)||[''RequestHeaderModifier'',''ResponseHeaderModifier'',''RequestRedirect'',''URLRewrite'',''CORS''].all(t,self.filters.filter(f,f.type==t).size()<2)'
                         - message: 'a redirected request reaches no backend, and must
                             be neither rewritten nor mirrored: remove one of the two
                             filters'
-                          rule: '!has(self.filters) || !(self.filters.exists(f, f.type
-                            == ''RequestRedirect'') && self.filters.exists(f, f.type
-                            in [''URLRewrite'', ''RequestMirror'']))'
+                          rule: '!has(self.filters)||!(self.filters.exists(f,f.type==''RequestRedirect'')&&self.filters.exists(f,f.type
+                            in[''URLRewrite'',''RequestMirror'']))'
                         - message: replacePrefixMatch needs matches of type PathPrefix,
                             because it replaces the matched prefix
-                          rule: '!has(self.filters) || !self.filters.exists(f, (has(f.urlRewrite)
-                            && has(f.urlRewrite.path) && has(f.urlRewrite.path.replacePrefixMatch))
-                            || (has(f.requestRedirect) && has(f.requestRedirect.path)
-                            && has(f.requestRedirect.path.replacePrefixMatch))) ||
-                            !has(self.matches) || self.matches.all(m, !has(m.path)
-                            || !has(m.path.type) || m.path.type == ''PathPrefix'')'
+                          rule: '!has(self.filters)||!self.filters.exists(f,(has(f.urlRewrite)&&has(f.urlRewrite.path)&&has(f.urlRewrite.path.replacePrefixMatch))||(has(f.requestRedirect)&&has(f.requestRedirect.path)&&has(f.requestRedirect.path.replacePrefixMatch)))||!has(self.matches)||self.matches.all(m,!has(m.path)||!has(m.path.type)||m.path.type==''PathPrefix'')'
                       maxItems: 16
                       minItems: 1
                       type: array
@@ -12696,7 +11724,7 @@ spec:
                           anyOf:
                           - enum:
                             - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           description: Name of the Service, such as `api`, without
                             its namespace or domain.
                           maxLength: 63
@@ -12706,7 +11734,7 @@ spec:
                             namespace.
                           maxLength: 63
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         port:
                           anyOf:
@@ -12718,7 +11746,7 @@ spec:
                           maximum: 65535
                           minimum: 1
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           x-kubernetes-int-or-string: true
                       required:
                       - name
@@ -12774,7 +11802,7 @@ spec:
                                   anyOf:
                                   - enum:
                                     - HOST or HOST:PORT
-                                  - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                                  - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                                   maxLength: 259
                                   type: string
                                 maxItems: 16
@@ -12790,7 +11818,7 @@ spec:
                                   name:
                                     description: Name of the Secret.
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
@@ -12798,13 +11826,13 @@ spec:
                               region:
                                 description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               service:
                                 description: 'Signing name of the AWS service, such
                                   as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               unsignedPayload:
                                 description: Leaves S3 request bodies unsigned on
@@ -12825,45 +11853,27 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000
                                         or [fd00::1]:9000, or unix:/run/app.sock;
                                         for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than
                                         one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the
                                         smaller number first as in {1...4}, and expand
                                         to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in
                                         [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -12884,7 +11894,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
@@ -12903,7 +11913,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       description: Maximum time between lookups, regardless
                                         of the TTL. Defaults to `5m`.
                                       maxLength: 32
@@ -12915,8 +11925,7 @@ spec:
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records,
                                       and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   description: The endpoints of a Kubernetes Service.
                                   nullable: true
@@ -12926,7 +11935,7 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own
                                           field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       description: Name of the Service, such as `api`,
                                         without its namespace or domain.
                                       maxLength: 63
@@ -12936,7 +11945,7 @@ spec:
                                         to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
@@ -12949,7 +11958,7 @@ spec:
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -12966,8 +11975,7 @@ spec:
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns
                                   is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 16
                             minItems: 1
                             type: array
@@ -12975,7 +11983,7 @@ spec:
                             anyOf:
                             - enum:
                               - HOST or HOST:PORT
-                            - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                            - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                             description: Overrides the `Host` header in requests and
                               health checks.
                             maxLength: 259
@@ -12984,7 +11992,7 @@ spec:
                           name:
                             description: Name of the site in logs, metrics and errors.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                           onlyByRoute:
                             description: Excludes the site from the failover order,
@@ -13034,12 +12042,12 @@ spec:
                                     description: 'Key in the Secret that holds the
                                       PEM certificates. Default: ca.crt.'
                                     maxLength: 253
-                                    pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                    pattern: ^[-\w][-.\w]*$
                                     type: string
                                   name:
                                     description: Name of the Secret.
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
@@ -13052,7 +12060,7 @@ spec:
                                   name:
                                     description: Name of the Secret.
                                     maxLength: 253
-                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                    pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                     type: string
                                 required:
                                 - name
@@ -13079,7 +12087,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - NAMESPACE/ACCOUNT
-                                      - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                      - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                       maxLength: 317
                                       type: string
                                     maxItems: 64
@@ -13111,22 +12119,18 @@ spec:
                                   a static address.
                                 maxLength: 253
                                 nullable: true
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 type: string
                             type: object
                             x-kubernetes-validations:
                             - message: 'caSecret cannot be used with insecureSkipVerify,
                                 which disables verification: remove one of them'
-                              rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                : false) || !has(self.caSecret)'
+                              rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                             - message: minVersion must not be newer than maxVersion
-                              rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                || self.minVersion <= self.maxVersion'
+                              rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                             - message: 'identity cannot be used with caSecret, clientCertificateSecret
                                 or insecureSkipVerify: remove them'
-                              rule: '!has(self.identity) || !(has(self.caSecret) ||
-                                has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                ? self.insecureSkipVerify : false))'
+                              rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                         required:
                         - backends
                         - name
@@ -13134,8 +12138,7 @@ spec:
                         x-kubernetes-validations:
                         - message: tls.identity.accounts is required for backends
                             given by addresses or dns
-                          rule: '!has(self.tls) || !has(self.tls.identity) || has(self.tls.identity.accounts)
-                            || self.backends.all(b, has(b.service))'
+                          rule: '!has(self.tls)||!has(self.tls.identity)||has(self.tls.identity.accounts)||self.backends.all(b,has(b.service))'
                       maxItems: 8
                       minItems: 1
                       type: array
@@ -13146,7 +12149,7 @@ spec:
                       anyOf:
                       - enum:
                         - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                       description: Time over which a new or recovered backend ramps
                         up from 10% to its full share of requests.
                       maxLength: 32
@@ -13159,7 +12162,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for connecting to a backend, including
                             TLS. Default: 2s.'
                           maxLength: 32
@@ -13168,7 +12171,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Time to wait for the response to a GET or HEAD
                             before it may be retried on another backend.
                           maxLength: 32
@@ -13177,7 +12180,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Fails a request that makes no progress in
                             either direction for this long. Default: 5m.'
                           maxLength: 32
@@ -13186,7 +12189,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'How long an idle backend connection is kept
                             open. Default: 3s.'
                           maxLength: 32
@@ -13195,7 +12198,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Timeout for the entire request, including retries
                             and bodies. Defaults to no timeout.
                           maxLength: 32
@@ -13205,10 +12208,7 @@ spec:
                       x-kubernetes-validations:
                       - message: connect, firstByte, idle and total must be longer
                           than zero
-                        rule: '[(has(self.connect) ? self.connect : ''2s''), (has(self.firstByte)
-                          ? self.firstByte : ''5s''), (has(self.idle) ? self.idle
-                          : ''5m'')].all(limit, limit.matches(''[1-9]'')) && (!has(self.total)
-                          || self.total.matches(''[1-9]''))'
+                        rule: '[(has(self.connect)?self.connect:''2s''),(has(self.firstByte)?self.firstByte:''5s''),(has(self.idle)?self.idle:''5m'')].all(limit,limit.matches(''[1-9]''))&&(!has(self.total)||self.total.matches(''[1-9]''))'
                     tls:
                       allOf:
                       - anyOf:
@@ -13240,7 +12240,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -13264,12 +12264,12 @@ spec:
                                   description: 'Key in the Secret that holds the PEM
                                     certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -13289,7 +12289,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 maxLength: 317
                                 type: string
                               maxItems: 64
@@ -13314,7 +12314,7 @@ spec:
                                 in the certificate.
                               items:
                                 maxLength: 253
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 type: string
                               maxItems: 16
                               minItems: 1
@@ -13326,11 +12326,10 @@ spec:
                       x-kubernetes-validations:
                       - message: exactly one of certificateSecret, selfSigned and
                           identity is required
-                        rule: '[has(self.certificateSecret), has(self.selfSigned),
-                          has(self.identity)].exists_one(set, set)'
+                        rule: '[has(self.certificateSecret),has(self.selfSigned),has(self.identity)].exists_one(set,set)'
                       - message: 'clientCa cannot be used with identity, whose accounts
                           define the allowed clients: remove clientCa'
-                        rule: '!has(self.identity) || !has(self.clientCa)'
+                        rule: '!has(self.identity)||!has(self.clientCa)'
                     tracing:
                       description: Traces each request using W3C Trace Context.
                       nullable: true
@@ -13349,12 +12348,12 @@ spec:
                                   description: 'Key in the Secret that holds the headers.
                                     Default: headers.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -13368,57 +12367,42 @@ spec:
                             tls:
                               description: TLS settings for an HTTPS URL. Defaults
                                 to the system trust store (the Mozilla root CAs in
-                                the sidecar image).
+                                the sidecar image). See the policy reference.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
-                                      pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                      pattern: ^[-\w][-.\w]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 identity:
-                                  description: Mutual TLS with operator-issued identities.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: 'ServiceAccounts that backends
-                                        may run as: `NAMESPACE/NAME` or `NAMESPACE/*`.
-                                        Defaults to all accounts in the Services''
-                                        namespaces.'
                                       items:
                                         anyOf:
                                         - enum:
                                           - NAMESPACE/ACCOUNT
-                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                        - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                         maxLength: 317
                                         type: string
                                       maxItems: 64
@@ -13427,50 +12411,37 @@ spec:
                                       type: array
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. Default:
-                                    false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: Name to verify in the server's certificate
-                                    and send as SNI. Defaults to the server's DNS
-                                    name, `NAME.NAMESPACE.svc` for a Service, or the
-                                    IP of a static address.
                                   maxLength: 253
                                   nullable: true
-                                  pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                  pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                   type: string
                               type: object
                               x-kubernetes-validations:
                               - message: 'caSecret cannot be used with insecureSkipVerify,
                                   which disables verification: remove one of them'
-                                rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                                  : false) || !has(self.caSecret)'
+                                rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                               - message: minVersion must not be newer than maxVersion
-                                rule: '!has(self.minVersion) || !has(self.maxVersion)
-                                  || self.minVersion <= self.maxVersion'
+                                rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret
                                   or insecureSkipVerify: remove them'
-                                rule: '!has(self.identity) || !(has(self.caSecret)
-                                  || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                                  ? self.insecureSkipVerify : false))'
+                                rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                             url:
                               anyOf:
                               - enum:
                                 - http(s)://HOST[:PORT][/PATH]
-                              - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                              - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               description: URL of the collector's traces endpoint,
                                 such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
@@ -13480,10 +12451,10 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: tls needs an https URL
-                            rule: '!has(self.tls) || self.url.startsWith(''https://'')'
+                            rule: '!has(self.tls)||self.url.startsWith(''https://'')'
                           - message: 'tls.identity is only for backends of sites and
                               TCP listeners: remove it'
-                            rule: '!has(self.tls) || !has(self.tls.identity)'
+                            rule: '!has(self.tls)||!has(self.tls.identity)'
                         sampleOneIn:
                           description: 'Samples one in this many new traces, chosen
                             at random. Default: 1.'
@@ -13506,7 +12477,7 @@ spec:
                         anyOf:
                         - enum:
                           - 10.0.0.0/8, fd00::/8, 192.0.2.1...
-                        - pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                        - pattern: ^(((25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})(/(3[0-2]|[12]?\d))?|((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)(/(12[0-8]|1[01]\d|[1-9]?\d))?)$
                         maxLength: 43
                         type: string
                       maxItems: 32
@@ -13518,54 +12489,34 @@ spec:
                   x-kubernetes-validations:
                   - message: 'balance: HeaderHash needs hashHeader, and hashHeader
                       needs balance: HeaderHash'
-                    rule: '((has(self.balance) ? self.balance : ''LeastRequest'')
-                      == ''HeaderHash'') == has(self.hashHeader)'
+                    rule: ((has(self.balance)?self.balance:'LeastRequest')=='HeaderHash')==has(self.hashHeader)
                   - message: port is required, unless address is a Unix socket, which
                       has none
-                    rule: 'has(self.service) || has(self.port) != (has(self.address)
-                      ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
+                    rule: has(self.service)||has(self.port)!=(has(self.address)?self.address:'127.0.0.1').startsWith('unix:')
                   - message: 'address cannot be set with service or hostnames, because
                       it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address)
-                      ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                    rule: '!(has(self.service)||has(self.hostnames))||(has(self.address)?self.address:''127.0.0.1'')==''127.0.0.1'''
                   - message: 'a listener with service uses that Service''s names and
                       port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                    rule: '!has(self.service)||!(has(self.hostnames)||has(self.port))'
                   - message: backends or sites is required unless service or hostnames
                       is set
-                    rule: has(self.backends) || has(self.sites) || has(self.service)
-                      || has(self.hostnames)
+                    rule: has(self.backends)||has(self.sites)||has(self.service)||has(self.hostnames)
                   - message: 'backends cannot be combined with sites: move the backends
                       into a site'
-                    rule: '!has(self.backends) || !has(self.sites)'
+                    rule: '!has(self.backends)||!has(self.sites)'
                   - message: authentication.clientCertificates needs tls.clientCa
                       or tls.identity
-                    rule: '!has(self.authentication) || !(has(self.authentication.clientCertificates)
-                      ? self.authentication.clientCertificates : false) || (has(self.tls)
-                      && (has(self.tls.clientCa) || has(self.tls.identity)))'
+                    rule: '!has(self.authentication)||!(has(self.authentication.clientCertificates)?self.authentication.clientCertificates:false)||(has(self.tls)&&(has(self.tls.clientCa)||has(self.tls.identity)))'
                   - message: 'a rate limit with scope: User needs authentication that
                       identifies users: add it, or set external.responseHeaders'
-                    rule: '!has(self.rateLimits) || self.rateLimits.all(l, (has(l.scope)
-                      ? l.scope : ''Listener'') != ''User'') || (has(self.authentication)
-                      && (has(self.authentication.apiKeys) || has(self.authentication.jwt)
-                      || has(self.authentication.basic) || has(self.authentication.oidc)
-                      || (has(self.authentication.clientCertificates) ? self.authentication.clientCertificates
-                      : false) || (has(self.authentication.external) && has(self.authentication.external.responseHeaders)
-                      && self.authentication.external.responseHeaders.size() > 0)))'
+                    rule: '!has(self.rateLimits)||self.rateLimits.all(l,(has(l.scope)?l.scope:''Listener'')!=''User'')||(has(self.authentication)&&(has(self.authentication.apiKeys)||has(self.authentication.jwt)||has(self.authentication.basic)||has(self.authentication.oidc)||(has(self.authentication.clientCertificates)?self.authentication.clientCertificates:false)||(has(self.authentication.external)&&has(self.authentication.external.responseHeaders)&&self.authentication.external.responseHeaders.size()>0)))'
                   - message: 'a route with splitBy.user needs authentication that
                       identifies users: add it, or set external.responseHeaders'
-                    rule: '!has(self.routes) || !self.routes.exists(r, has(r.splitBy)
-                      && has(r.splitBy.user)) || (has(self.authentication) && (has(self.authentication.apiKeys)
-                      || has(self.authentication.jwt) || has(self.authentication.basic)
-                      || has(self.authentication.oidc) || (has(self.authentication.clientCertificates)
-                      ? self.authentication.clientCertificates : false) || (has(self.authentication.external)
-                      && has(self.authentication.external.responseHeaders) && self.authentication.external.responseHeaders.size()
-                      > 0)))'
+                    rule: '!has(self.routes)||!self.routes.exists(r,has(r.splitBy)&&has(r.splitBy.user))||(has(self.authentication)&&(has(self.authentication.apiKeys)||has(self.authentication.jwt)||has(self.authentication.basic)||has(self.authentication.oidc)||(has(self.authentication.clientCertificates)?self.authentication.clientCertificates:false)||(has(self.authentication.external)&&has(self.authentication.external.responseHeaders)&&self.authentication.external.responseHeaders.size()>0)))'
                   - message: each of a route's backendRefs must name one of the listener's
                       sites, or a Service with its port
-                    rule: '!has(self.routes) || self.routes.all(r, !has(r.backendRefs)
-                      || r.backendRefs.all(b, has(b.port) || (!has(b.__namespace__)
-                      && has(self.sites) && self.sites.exists(s, s.name == b.name))))'
+                    rule: '!has(self.routes)||self.routes.all(r,!has(r.backendRefs)||r.backendRefs.all(b,has(b.port)||(!has(b.__namespace__)&&has(self.sites)&&self.sites.exists(s,s.name==b.name))))'
                 maxItems: 16
                 type: array
                 x-kubernetes-list-map-keys:
@@ -13574,19 +12525,10 @@ spec:
                 x-kubernetes-validations:
                 - message: 'two listeners must not have the same address and port:
                     change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b,
-                    !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port)
-                    ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'')
-                    == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address)
-                    ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address)
-                    ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address)
-                    ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address :
-                    ''127.0.0.1''))))'
+                  rule: self.all(a,has(a.service)||has(a.hostnames)||self.exists_one(b,!has(b.service)&&!has(b.hostnames)&&(has(a.port)&&has(b.port)?a.port==b.port&&((has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1')||(has(a.address)?a.address:'127.0.0.1')in['0.0.0.0','::']||(has(b.address)?b.address:'127.0.0.1')in['0.0.0.0','::']):(has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1'))))
                 - message: 'two listeners must not capture the same name and port:
                     remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service)
-                    && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
-                    has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+                  rule: self.all(a,(!has(a.service)||self.exists_one(b,has(b.service)&&a.service==b.service))&&(!has(a.hostnames)||self.exists_one(b,has(b.hostnames)&&a.port==b.port&&a.hostnames==b.hostnames)))
               injection:
                 default:
                   drainTimeout: 30s
@@ -13602,7 +12544,7 @@ spec:
                     anyOf:
                     - enum:
                       - 1500ms, 5s, 1h30m...
-                    - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                     default: 30s
                     description: Time allowed for in-flight requests to finish when
                       the pod is terminating.
@@ -13613,7 +12555,7 @@ spec:
                       image (the chart value `sidecarImage`).
                     maxLength: 512
                     nullable: true
-                    pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
+                    pattern: ^[A-Za-z0-9][\w.:/@-]*$
                     type: string
                   imagePullPolicy:
                     description: Pull policy of the sidecar image. Defaults to the
@@ -13631,7 +12573,7 @@ spec:
                         name:
                           description: Name of the Secret in the pod's namespace.
                           maxLength: 253
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                          pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                           type: string
                       required:
                       - name
@@ -13643,31 +12585,26 @@ spec:
                     x-kubernetes-list-type: map
                   livenessProbe:
                     description: Timings of the liveness probe. Defaults to a period
-                      of 10 seconds, a timeout of 5 seconds and 3 failures.
+                      of 10 seconds, a timeout of 5 seconds and 3 failures. See the
+                      policy reference.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the
-                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the
-                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -13727,7 +12664,7 @@ spec:
                         anyOf:
                         - enum:
                           - http(s)://HOST[:PORT][/PATH]
-                        - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                        - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                         description: URL of a proxy that needs no credentials, such
                           as `http://proxy.example.com:3128`.
                         maxLength: 2048
@@ -13742,12 +12679,12 @@ spec:
                             default: url
                             description: Key in the Secret that holds the URL.
                             maxLength: 253
-                            pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                            pattern: ^[-\w][-.\w]*$
                             type: string
                           name:
                             description: Name of the Secret.
                             maxLength: 253
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                             type: string
                         required:
                         - name
@@ -13755,7 +12692,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: exactly one of url and urlSecret is required
-                      rule: has(self.url) != has(self.urlSecret)
+                      rule: has(self.url)!=has(self.urlSecret)
                   resources:
                     default:
                       limits: {}
@@ -13773,7 +12710,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -13786,7 +12723,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -13799,7 +12736,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -13818,7 +12755,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -13831,7 +12768,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -13844,7 +12781,7 @@ spec:
                             - enum:
                               - 100m (for 0.1), 2, 128Mi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,15}(\.\d{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$
                             description: A CPU or memory quantity, such as 50m, 1,
                               128Mi or 1Gi.
                             maxLength: 24
@@ -13857,19 +12794,13 @@ spec:
                     x-kubernetes-validations:
                     - message: 'requests.cpu must not be more than limits.cpu: raise
                         the limit or lower the request'
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.cpu)
-                        || !has(self.limits.cpu) || quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu)))
-                        <= 0'
+                      rule: '!has(self.requests)||!has(self.limits)||!has(self.requests.cpu)||!has(self.limits.cpu)||quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu)))<=0'
                     - message: 'requests.memory must not be more than limits.memory:
                         raise the limit or lower the request'
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.memory)
-                        || !has(self.limits.memory) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory)))
-                        <= 0'
+                      rule: '!has(self.requests)||!has(self.limits)||!has(self.requests.memory)||!has(self.limits.memory)||quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory)))<=0'
                     - message: 'requests.ephemeral-storage must not be more than limits.ephemeral-storage:
                         raise the limit or lower the request'
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage)
-                        || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage)))
-                        <= 0'
+                      rule: '!has(self.requests)||!has(self.limits)||!has(self.requests.ephemeral__dash__storage)||!has(self.limits.ephemeral__dash__storage)||quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage)))<=0'
                   rollout:
                     description: Rolls out a new image, from the policy or the operator,
                       to a fraction of new pods first.
@@ -13880,13 +12811,13 @@ spec:
                           even after a halted rollout.
                         maxLength: 512
                         nullable: true
-                        pattern: ^[A-Za-z0-9][A-Za-z0-9._:/@-]*$
+                        pattern: ^[A-Za-z0-9][\w.:/@-]*$
                         type: string
                       canary:
                         anyOf:
                         - enum:
                           - 1% to 100%
-                        - pattern: ^([1-9][0-9]?|100)%$
+                        - pattern: ^([1-9]\d?|100)%$
                         default: 10%
                         description: Percentage of new pods that get the new image
                           first.
@@ -13904,7 +12835,7 @@ spec:
                         anyOf:
                         - enum:
                           - 1500ms, 5s, 1h30m...
-                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                         default: 10m
                         description: How long the first canary pod must run before
                           all new pods get the image.
@@ -13919,31 +12850,26 @@ spec:
                     type: integer
                   startupProbe:
                     description: Timings of the startup probe. Defaults to a period
-                      of 1 second, a timeout of 2 seconds and 600 failures.
+                      of 1 second, a timeout of 2 seconds and 600 failures. See the
+                      policy reference.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the
-                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the
-                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -13959,12 +12885,12 @@ spec:
                           description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
-                          pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
+                          pattern: ^(/[-\w@%+=][-\w.@%+=]*)+$
                           type: string
                         name:
                           description: Name of the volume in the pod.
                           maxLength: 63
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         readOnly:
                           description: 'Mounts the volume read-only. Default: false.'
@@ -13980,10 +12906,7 @@ spec:
                       - message: mountPath must not be /etc/sidecar, /var/run/sidecar,
                           /var/run/sidecar-secrets, /var/run/secrets, or a directory
                           in or above them
-                        rule: '![''/etc/sidecar'', ''/var/run/sidecar'', ''/var/run/sidecar-secrets'',
-                          ''/var/run/secrets''].exists(own, self.mountPath == own
-                          || self.mountPath.startsWith(own + ''/'') || own.startsWith(self.mountPath
-                          + ''/''))'
+                        rule: '![''/etc/sidecar'',''/var/run/sidecar'',''/var/run/sidecar-secrets'',''/var/run/secrets''].exists(own,self.mountPath==own||self.mountPath.startsWith(own+''/'')||own.startsWith(self.mountPath+''/''))'
                     maxItems: 8
                     type: array
                     x-kubernetes-list-map-keys:
@@ -14003,7 +12926,7 @@ spec:
                     - enum:
                       - 512Ki, 10Mi, 1.5Gi...
                     - multipleOf: 1
-                      pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                      pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                     default: 64Mi
                     description: Size of the store, of which keys and values can use
                       80%.
@@ -14017,7 +12940,7 @@ spec:
                       that use this name share. Defaults to the policy's name.
                     maxLength: 55
                     nullable: true
-                    pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                    pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                     type: string
                   port:
                     default: 7070
@@ -14059,7 +12982,7 @@ spec:
                         anyOf:
                         - enum:
                           - 1500ms, 5s, 1h30m...
-                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                         default: 5m
                         description: Interval between snapshots.
                         maxLength: 32
@@ -14069,27 +12992,24 @@ spec:
                           with space for twice the data.
                         maxLength: 200
                         minLength: 2
-                        pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
+                        pattern: ^(/[-\w@%+=][-\w.@%+=]*)+$
                         type: string
                     required:
                     - mountPath
                     type: object
                     x-kubernetes-validations:
                     - message: interval must be at least 1s
-                      rule: duration(self.interval) >= duration('1s')
+                      rule: duration(self.interval)>=duration('1s')
                 type: object
                 x-kubernetes-validations:
                 - message: 'port must not be 15470 or 15471, which the sidecar uses
                     itself: choose another'
-                  rule: '!(self.port in [15470, 15471])'
+                  rule: '!(self.port in[15470,15471])'
                 - message: maxSize must be 4Mi to 64Gi
-                  rule: quantity(string(self.maxSize)).compareTo(quantity('4Mi'))
-                    >= 0 && quantity(string(self.maxSize)).compareTo(quantity('64Gi'))
-                    <= 0
+                  rule: quantity(string(self.maxSize)).compareTo(quantity('4Mi'))>=0&&quantity(string(self.maxSize)).compareTo(quantity('64Gi'))<=0
                 - message: 'redis.port must not be kv.port or 15470 to 15473, which
                     the sidecar uses itself: choose another'
-                  rule: '!has(self.redis) || !(self.redis.port in [self.port, 15470,
-                    15471, 15472, 15473])'
+                  rule: '!has(self.redis)||!(self.redis.port in[self.port,15470,15471,15472,15473])'
               mesh:
                 allOf:
                 - anyOf:
@@ -14155,7 +13075,7 @@ spec:
                             anyOf:
                             - enum:
                               - ACCOUNT, NAMESPACE/ACCOUNT or NAMESPACE/*
-                            - pattern: ^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            - pattern: ^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*))$
                             maxLength: 317
                             type: string
                           maxItems: 64
@@ -14167,7 +13087,7 @@ spec:
                             anyOf:
                             - enum:
                               - 10.0.0.0/8, fd00::/8, 192.0.2.1...
-                            - pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                            - pattern: ^(((25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})(/(3[0-2]|[12]?\d))?|((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)(/(12[0-8]|1[01]\d|[1-9]?\d))?)$
                             maxLength: 43
                             type: string
                           maxItems: 64
@@ -14239,13 +13159,13 @@ spec:
                                       to all methods.
                                     maxLength: 256
                                     nullable: true
-                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    pattern: ^[A-Za-z_][\w.]*$
                                     type: string
                                   service:
                                     description: The service with its package, such
                                       as `pay.Pay`.
                                     maxLength: 256
-                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    pattern: ^[A-Za-z_][\w.]*$
                                     type: string
                                 required:
                                 - service
@@ -14288,19 +13208,15 @@ spec:
                                 type: object
                                 x-kubernetes-validations:
                                 - message: value must be a path that begins with /
-                                  rule: (has(self.type) && self.type == 'RegularExpression')
-                                    || !has(self.value) || self.value.startsWith('/')
+                                  rule: (has(self.type)&&self.type=='RegularExpression')||!has(self.value)||self.value.startsWith('/')
                                 - message: value must be a regular expression in RE2
                                     syntax
-                                  rule: '!has(self.type) || self.type != ''RegularExpression''
-                                    || !has(self.value) || (''''.matches(self.value)
-                                    ? true : true)'
+                                  rule: '!has(self.type)||self.type!=''RegularExpression''||!has(self.value)||(''''.matches(self.value)?true:true)'
                             type: object
                             x-kubernetes-validations:
                             - message: a method, a grpcMethod or a path is required,
                                 and a path needs a value
-                              rule: 'has(self.path) ? has(self.path.value) : has(self.method)
-                                || has(self.grpcMethod)'
+                              rule: has(self.path)?has(self.path.value):has(self.method)||has(self.grpcMethod)
                           maxItems: 32
                           minItems: 1
                           nullable: true
@@ -14310,7 +13226,7 @@ spec:
                             called, or `*` for all of them.
                           items:
                             maxLength: 253
-                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            pattern: ^([a-z0-9]+(-+[a-z0-9]+)*/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
                           minItems: 1
@@ -14322,7 +13238,7 @@ spec:
                       - fieldPath: .from
                         message: 'from or networks is required: write from: [] to
                           admit nobody'
-                        rule: has(self.from) || has(self.networks)
+                        rule: has(self.from)||has(self.networks)
                     maxItems: 128
                     nullable: true
                     type: array
@@ -14341,7 +13257,7 @@ spec:
                       anyOf:
                       - enum:
                         - NAME or NAMESPACE/NAME
-                      - pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      - pattern: ^([a-z0-9]+(-+[a-z0-9]+)*/)?[a-z0-9]+(-+[a-z0-9]+)*$
                       maxLength: 127
                       type: string
                     maxItems: 256
@@ -14361,7 +13277,7 @@ spec:
                       calls in plaintext, and the hosts file captures.
                     items:
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     maxItems: 32
                     type: array
@@ -14395,7 +13311,7 @@ spec:
                             whose pods open the ports. Defaults to all accounts.
                           items:
                             maxLength: 253
-                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            pattern: ^([a-z0-9]+(-+[a-z0-9]+)*/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
                           nullable: true
@@ -14411,7 +13327,7 @@ spec:
                       anyOf:
                       - enum:
                         - 10.0.0.0/8, fd00::/8, 192.0.2.1...
-                      - pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                      - pattern: ^(((25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})(/(3[0-2]|[12]?\d))?|((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)(/(12[0-8]|1[01]\d|[1-9]?\d))?)$
                       maxLength: 43
                       type: string
                     maxItems: 64
@@ -14435,18 +13351,14 @@ spec:
                 properties:
                   matchExpressions:
                     description: matchExpressions is a list of label selector requirements.
+                      See the policy reference.
                     items:
                       properties:
                         key:
-                          description: key is the label key that the selector applies
-                            to.
                           type: string
                         operator:
-                          description: operator represents a key's relationship to
-                            a set of values.
                           type: string
                         values:
-                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -14468,18 +13380,14 @@ spec:
                 properties:
                   matchExpressions:
                     description: matchExpressions is a list of label selector requirements.
+                      See the policy reference.
                     items:
                       properties:
                         key:
-                          description: key is the label key that the selector applies
-                            to.
                           type: string
                         operator:
-                          description: operator represents a key's relationship to
-                            a set of values.
                           type: string
                         values:
-                          description: values is an array of string values.
                           items:
                             type: string
                           type: array
@@ -14546,12 +13454,12 @@ spec:
                         default: ca.crt
                         description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
-                        pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                        pattern: ^[-\w][-.\w]*$
                         type: string
                       name:
                         description: Name of the Secret.
                         maxLength: 253
-                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                     required:
                     - name
@@ -14572,45 +13480,33 @@ spec:
                     properties:
                       group:
                         description: Pools the disks of the pods that have the same
-                          cache name and ServiceAccount.
+                          cache name and ServiceAccount. See the policy reference.
                         nullable: true
                         properties:
                           members:
-                            description: Makes the pods readers of another policy's
-                              group, which outlives them.
                             nullable: true
                             properties:
                               account:
-                                description: The ServiceAccount that a member must
-                                  have. Defaults to the one in the same namespace
-                                  whose name is `policy`.
                                 maxLength: 317
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 type: string
                               policy:
-                                description: The members' `cache.name`, which defaults
-                                  to the name of their SidecarPolicy in the same namespace.
                                 maxLength: 253
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                 type: string
                             required:
                             - policy
                             type: object
                           port:
-                            description: Port on the pod's IP for the other members.
-                              Defaults to 15474, plus one for each earlier listener
-                              that has a group.
                             maximum: 65535
                             minimum: 1
                             nullable: true
                             type: integer
                           readers:
-                            description: ServiceAccounts besides the members' own
-                              that may read through the group.
                             items:
                               maxLength: 317
-                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                              pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                               type: string
                             maxItems: 64
                             type: array
@@ -14643,7 +13539,7 @@ spec:
                             - enum:
                               - 512Ki, 10Mi, 1.5Gi...
                             - multipleOf: 1
-                              pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              pattern: ^\d{1,9}(\.\d{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                             default: 1Gi
                             description: Maximum disk space, at least 1Mi.
                             maxLength: 24
@@ -14663,20 +13559,20 @@ spec:
                           this name for their cache and their ServiceAccount.
                         maxLength: 63
                         nullable: true
-                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                       name:
                         description: Name of the cache's group, and of its data on
                           disk. Defaults to `kv.name`, or else the policy's name.
                         maxLength: 55
                         nullable: true
-                        pattern: ^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                       revalidateAfter:
                         anyOf:
                         - enum:
                           - 1500ms, 5s, 1h30m...
-                        - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                         description: Time for which a role that the store has allowed
                           to read an object gets hits without another request. Defaults
                           to the time that `members` have, or else `0s`.
@@ -14687,8 +13583,7 @@ spec:
                     x-kubernetes-validations:
                     - message: members cannot be used with name, local or group, which
                         belong in the members' policy
-                      rule: '!has(self.members) || !(has(self.name) || has(self.local)
-                        || has(self.group))'
+                      rule: '!has(self.members)||!(has(self.name)||has(self.local)||has(self.group))'
                   credentialsSecret:
                     description: Secret with the signing credentials in the keys `accessKey`
                       and `secretKey`. Defaults to the pod's role, from IRSA, EKS
@@ -14698,7 +13593,7 @@ spec:
                       name:
                         description: Name of the Secret.
                         maxLength: 253
-                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                         type: string
                     required:
                     - name
@@ -14707,7 +13602,7 @@ spec:
                     anyOf:
                     - enum:
                       - http(s)://HOST[:PORT][/PATH]
-                    - pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                    - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                     description: URL of another store, such as `http://minio:9000`.
                       Defaults to AWS's endpoint for `region`.
                     maxLength: 2048
@@ -14716,16 +13611,16 @@ spec:
                   region:
                     description: Region of the buckets, such as `eu-central-1`.
                     maxLength: 63
-                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                     type: string
                 required:
                 - region
                 type: object
                 x-kubernetes-validations:
                 - message: 'endpoint must not have a path: clients name the bucket'
-                  rule: '!has(self.endpoint) || self.endpoint.matches(''://[^/]+/?$'')'
+                  rule: '!has(self.endpoint)||self.endpoint.matches(''://[^/]+/?$'')'
                 - message: caSecret needs an https endpoint
-                  rule: '!has(self.caSecret) || !has(self.endpoint) || self.endpoint.startsWith(''https:'')'
+                  rule: '!has(self.caSecret)||!has(self.endpoint)||self.endpoint.startsWith(''https:'')'
               tcp:
                 description: TCP listeners that the sidecar opens for the application.
                   Each connection is proxied unchanged to one backend.
@@ -14776,7 +13671,7 @@ spec:
                       anyOf:
                       - enum:
                         - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
+                      - pattern: ^((22[0-3]|2[01]\d|1\d{2}|[1-9]\d?)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3}|0\.0\.0\.0|::|::1|unix:/[-\w./@%+=]*[-\w.@%+=])$
                       description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       type: string
@@ -14799,7 +13694,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Time in the queue after which a client is
                             disconnected. Default: 5s.'
                           maxLength: 32
@@ -14807,7 +13702,7 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: queueTimeout must be longer than zero
-                        rule: '(has(self.queueTimeout) ? self.queueTimeout : ''5s'').matches(''[1-9]'')'
+                        rule: (has(self.queueTimeout)?self.queueTimeout:'5s').matches('[1-9]')
                     backendTls:
                       allOf:
                       - anyOf:
@@ -14841,12 +13736,12 @@ spec:
                               description: 'Key in the Secret that holds the PEM certificates.
                                 Default: ca.crt.'
                               maxLength: 253
-                              pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                              pattern: ^[-\w][-.\w]*$
                               type: string
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -14859,7 +13754,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -14876,17 +13771,15 @@ spec:
                                   accounts:
                                     not: {}
                           description: Mutual TLS with operator-issued identities.
+                            See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts that backends may run
-                                as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to
-                                all accounts in the Services'' namespaces.'
                               items:
                                 anyOf:
                                 - enum:
                                   - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 maxLength: 317
                                 type: string
                               maxItems: 64
@@ -14916,7 +13809,7 @@ spec:
                             for a Service, or the IP of a static address.
                           maxLength: 253
                           nullable: true
-                          pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                          pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                           type: string
                         startTls:
                           description: Negotiates TLS within the backends' protocol.
@@ -14929,16 +13822,12 @@ spec:
                       x-kubernetes-validations:
                       - message: 'caSecret cannot be used with insecureSkipVerify,
                           which disables verification: remove one of them'
-                        rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                          : false) || !has(self.caSecret)'
+                        rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                       - message: minVersion must not be newer than maxVersion
-                        rule: '!has(self.minVersion) || !has(self.maxVersion) || self.minVersion
-                          <= self.maxVersion'
+                        rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                       - message: 'identity cannot be used with caSecret, clientCertificateSecret
                           or insecureSkipVerify: remove them'
-                        rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret)
-                          || (has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                          : false))'
+                        rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                     backends:
                       description: Backend sources, balanced as one set. Defaults
                         to the captured Service or host, if any.
@@ -14951,43 +13840,26 @@ spec:
                               maxLength: 80
                               not:
                                 not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                  pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                               type: string
                               x-kubernetes-validations:
                               - message: 'must be ip:port, as in 10.9.0.1:9000 or
                                   [fd00::1]:9000, or unix:/run/app.sock; for a host
                                   name, use dns: {host, port}'
-                                rule: self.startsWith('unix:/') || self.startsWith('[')
-                                  || self.find('.*:').findAll('[.]').size() >= 3
+                                rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                               - message: IPv4 octets must be 0 to 255
-                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                  n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                  - 1]].all(one, one.size() < 3 || (one.size() ==
-                                  3 && one < '256')))
+                                rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                               - message: a port must be a number from 1 to 65535
-                                rule: '[self.find('':\\d+$'')].all(port, port != '':0''
-                                  && (port.size() < 6 || (port.size() == 6 && port
-                                  <= '':65535'')))'
+                                rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                               - message: 'an address must not have more than one range:
                                   list several addresses instead'
                                 rule: '!self.matches(''\\{.*\\{'')'
                               - message: a range must be ascending, with the smaller
                                   number first as in {1...4}, and expand to at most
                                   1024 addresses
-                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                  n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                  && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                  < 1024)))'
+                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                               - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                  g.size() > 3 && (g[0] != ''['' || g[1] == '''')
-                                  && (g[g.size() - 2] != '']'' || g[g.size() - 3]
-                                  == '''') && [self.findAll(''::+'')].all(gaps, gaps.size()
-                                  == 0 ? g.size() + (g[g.size() - 2].size() > 5 ?
-                                  1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::''
-                                  && g.size() + (g[g.size() - 2].size() > 5 ? 1 :
-                                  0) <= (g[0] == ''['' || g[g.size() - 2] == '']''
-                                  ? 10 : 9)))'
+                                rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                             maxItems: 16
                             minItems: 1
                             nullable: true
@@ -15008,7 +13880,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 description: DNS name to resolve.
                                 maxLength: 253
                                 type: string
@@ -15027,7 +13899,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 description: Maximum time between lookups, regardless
                                   of the TTL. Defaults to `5m`.
                                 maxLength: 32
@@ -15039,8 +13911,7 @@ spec:
                             x-kubernetes-validations:
                             - message: 'port is required for address records, and
                                 must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record
-                                == 'Srv')
+                              rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                           service:
                             description: The endpoints of a Kubernetes Service.
                             nullable: true
@@ -15049,7 +13920,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 description: Name of the Service, such as `api`, without
                                   its namespace or domain.
                                 maxLength: 63
@@ -15059,7 +13930,7 @@ spec:
                                   the policy's namespace.
                                 maxLength: 63
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               port:
                                 anyOf:
@@ -15072,7 +13943,7 @@ spec:
                                 maximum: 65535
                                 minimum: 1
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 x-kubernetes-int-or-string: true
                             required:
                             - name
@@ -15088,8 +13959,7 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                            set)'
+                          rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                       maxItems: 16
                       type: array
                     balance:
@@ -15142,7 +14012,7 @@ spec:
                                 - enum:
                                   - 404, 200-299...
                                 - multipleOf: 1
-                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                  pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                                 maxLength: 7
                                 maximum: 599
                                 minimum: 100
@@ -15153,13 +14023,12 @@ spec:
                               x-kubernetes-validations:
                               - message: a range must be ascending, with the smaller
                                   code first, as in 200-299
-                                rule: self.all(entry, [entry].all(range, string(range).size()
-                                  < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                                rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                             host:
                               anyOf:
                               - enum:
                                 - HOST or HOST:PORT
-                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                               description: Host header. Defaults to the backend's
                                 address.
                               maxLength: 259
@@ -15180,7 +14049,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between checks of a backend. Default:
                             5s.'
                           maxLength: 32
@@ -15233,12 +14102,12 @@ spec:
                                   description: 'Key in the Secret that holds the password.
                                     Default: password.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -15270,12 +14139,12 @@ spec:
                                   description: 'Key in the Secret that holds the password.
                                     Default: password.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -15297,64 +14166,53 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: user needs passwordSecret
-                            rule: '!has(self.user) || has(self.passwordSecret)'
+                            rule: '!has(self.user)||has(self.passwordSecret)'
                         timeout:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
                         tls:
                           description: TLS settings for the check, overriding backendTls.
+                            See the policy reference.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to
-                                verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with
-                                a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
                               type: object
                             identity:
-                              description: Mutual TLS with operator-issued identities.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: 'ServiceAccounts that backends may
-                                    run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults
-                                    to all accounts in the Services'' namespaces.'
                                   items:
                                     anyOf:
                                     - enum:
                                       - NAMESPACE/ACCOUNT
-                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                     maxLength: 317
                                     type: string
                                   maxItems: 64
@@ -15363,45 +14221,32 @@ spec:
                                   type: array
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone
-                                on the path can read and modify traffic. Default:
-                                false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: Name to verify in the server's certificate
-                                and send as SNI. Defaults to the server's DNS name,
-                                `NAME.NAMESPACE.svc` for a Service, or the IP of a
-                                static address.
                               maxLength: 253
                               nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                               type: string
                           type: object
                           x-kubernetes-validations:
                           - message: 'caSecret cannot be used with insecureSkipVerify,
                               which disables verification: remove one of them'
-                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                              : false) || !has(self.caSecret)'
+                            rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                           - message: minVersion must not be newer than maxVersion
-                            rule: '!has(self.minVersion) || !has(self.maxVersion)
-                              || self.minVersion <= self.maxVersion'
+                            rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret
                               or insecureSkipVerify: remove them'
-                            rule: '!has(self.identity) || !(has(self.caSecret) ||
-                              has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                              ? self.insecureSkipVerify : false))'
+                            rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                         udp:
                           description: Sends a datagram and waits for a reply.
                           nullable: true
@@ -15433,10 +14278,10 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: exactly one of send and sendHex is required
-                            rule: has(self.send) != has(self.sendHex)
+                            rule: has(self.send)!=has(self.sendHex)
                           - message: 'expect and expectHex cannot both be set: remove
                               one of them'
-                            rule: '!has(self.expect) || !has(self.expectHex)'
+                            rule: '!has(self.expect)||!has(self.expectHex)'
                         unhealthyThreshold:
                           description: 'Number of consecutive failed checks that mark
                             a backend down. Default: 1.'
@@ -15446,19 +14291,16 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')
-                          && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                        rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: 'only one of http, postgres, mysql, redis and udp
                           is allowed: remove the others'
-                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1
-                          : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1
-                          : 0) + (has(self.udp) ? 1 : 0) <= 1'
+                        rule: (has(self.http)?1:0)+(has(self.postgres)?1:0)+(has(self.mysql)?1:0)+(has(self.redis)?1:0)+(has(self.udp)?1:0)<=1
                       - message: 'a udp check cannot use TLS: remove tls, or use an
                           http check'
-                        rule: '!has(self.tls) || !has(self.udp)'
+                        rule: '!has(self.tls)||!has(self.udp)'
                       - message: 'checks take their identity from backendTls: remove
                           tls.identity'
-                        rule: '!has(self.tls) || !has(self.tls.identity)'
+                        rule: '!has(self.tls)||!has(self.tls.identity)'
                     hostnames:
                       description: Intercepts traffic to an external host such as
                         `db.example.com` on `port`.
@@ -15476,10 +14318,10 @@ spec:
                       x-kubernetes-validations:
                       - message: 'localhost is the pod itself and cannot be captured:
                           use another name'
-                        rule: '!(''localhost'' in self)'
+                        rule: '!(''localhost''in self)'
                       - message: 'an IP address bypasses name resolution and cannot
                           be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
+                        rule: self.all(name,name.matches('[a-z-]'))
                     keepAlive:
                       description: 'TCP keepalive: detects dead peers on idle connections.'
                       properties:
@@ -15487,7 +14329,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Idle time before the first probe. Default:
                             30s.'
                           maxLength: 32
@@ -15496,7 +14338,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between unanswered probes. Default:
                             5s.'
                           maxLength: 32
@@ -15510,12 +14352,11 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: after and interval must be longer than zero
-                        rule: '(has(self.after) ? self.after : ''30s'').matches(''[1-9]'')
-                          && (has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')'
+                        rule: (has(self.after)?self.after:'30s').matches('[1-9]')&&(has(self.interval)?self.interval:'5s').matches('[1-9]')
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     onBackendDown:
                       description: 'How to handle open connections to a backend that
@@ -15531,7 +14372,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           type: string
@@ -15551,7 +14392,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Maximum duration of an ejection. Default:
                             5m.'
                           maxLength: 32
@@ -15560,10 +14401,7 @@ spec:
                       x-kubernetes-validations:
                       - message: baseEjectionTime must be longer than zero and at
                           most maxEjectionTime
-                        rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime
-                          : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime)
-                          ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
-                          ? self.maxEjectionTime : ''5m''))'
+                        rule: (has(self.baseEjectionTime)?self.baseEjectionTime:'30s').matches('[1-9]')&&duration((has(self.baseEjectionTime)?self.baseEjectionTime:'30s'))<=duration((has(self.maxEjectionTime)?self.maxEjectionTime:'5m'))
                     port:
                       description: Port to listen on.
                       maximum: 65535
@@ -15573,7 +14411,7 @@ spec:
                       x-kubernetes-validations:
                       - message: 'port must not be 15470, where the sidecar serves
                           /live, /ready and /metrics: choose another'
-                        rule: self != 15470
+                        rule: self!=15470
                     protocol:
                       description: Application protocol to inspect.
                       enum:
@@ -15614,7 +14452,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Minimum idle time before rebalancing closes
                             a connection. Default: 5s.'
                           maxLength: 32
@@ -15622,7 +14460,7 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: quiet must be longer than zero
-                        rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
+                        rule: (has(self.quiet)?self.quiet:'5s').matches('[1-9]')
                     routes:
                       description: Routes connections by TLS server name (SNI), without
                         terminating TLS.
@@ -15639,45 +14477,27 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000
                                         or [fd00::1]:9000, or unix:/run/app.sock;
                                         for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than
                                         one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the
                                         smaller number first as in {1...4}, and expand
                                         to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in
                                         [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -15698,7 +14518,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
@@ -15717,7 +14537,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       description: Maximum time between lookups, regardless
                                         of the TTL. Defaults to `5m`.
                                       maxLength: 32
@@ -15729,10 +14549,10 @@ spec:
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records,
                                       and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   description: The endpoints of a Kubernetes Service.
+                                    See the policy reference.
                                   nullable: true
                                   properties:
                                     name:
@@ -15740,30 +14560,23 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own
                                           field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                                      description: Name of the Service, such as `api`,
-                                        without its namespace or domain.
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       maxLength: 63
                                       type: string
                                     namespace:
-                                      description: Namespace of the Service. Defaults
-                                        to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port). Defaults to the Service's
-                                        only port.
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -15780,20 +14593,19 @@ spec:
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns
                                   is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 4
                             minItems: 1
                             type: array
                           name:
                             description: Name of the route in logs and metrics.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                             x-kubernetes-validations:
                             - message: '"all" is reserved for connections without
                                 a route: choose another name'
-                              rule: self != 'all'
+                              rule: self!='all'
                           serverNames:
                             description: Server names to match, such as `a.example.com`,
                               or `*.example.com` for all subdomains.
@@ -15825,7 +14637,7 @@ spec:
                           anyOf:
                           - enum:
                             - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           description: Name of the Service, such as `api`, without
                             its namespace or domain.
                           maxLength: 63
@@ -15835,7 +14647,7 @@ spec:
                             namespace.
                           maxLength: 63
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         port:
                           anyOf:
@@ -15847,7 +14659,7 @@ spec:
                           maximum: 65535
                           minimum: 1
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           x-kubernetes-int-or-string: true
                       required:
                       - name
@@ -15868,45 +14680,27 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000
                                         or [fd00::1]:9000, or unix:/run/app.sock;
                                         for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than
                                         one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the
                                         smaller number first as in {1...4}, and expand
                                         to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in
                                         [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -15927,7 +14721,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       description: DNS name to resolve.
                                       maxLength: 253
                                       type: string
@@ -15946,7 +14740,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       description: Maximum time between lookups, regardless
                                         of the TTL. Defaults to `5m`.
                                       maxLength: 32
@@ -15958,8 +14752,7 @@ spec:
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records,
                                       and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   description: The endpoints of a Kubernetes Service.
                                   nullable: true
@@ -15969,7 +14762,7 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own
                                           field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       description: Name of the Service, such as `api`,
                                         without its namespace or domain.
                                       maxLength: 63
@@ -15979,7 +14772,7 @@ spec:
                                         to the policy's namespace.
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
@@ -15992,7 +14785,7 @@ spec:
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -16009,20 +14802,19 @@ spec:
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns
                                   is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 4
                             minItems: 1
                             type: array
                           name:
                             description: Name of the site in logs and metrics.
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                             x-kubernetes-validations:
                             - message: '"all" is reserved for listeners without sites:
                                 choose another name'
-                              rule: self != 'all'
+                              rule: self!='all'
                         required:
                         - backends
                         - name
@@ -16037,7 +14829,7 @@ spec:
                       anyOf:
                       - enum:
                         - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                       description: Time over which a new or recovered backend ramps
                         up from 10% to its full share of new connections.
                       maxLength: 32
@@ -16050,7 +14842,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for connecting to a backend, including
                             TLS. Default: 5s.'
                           maxLength: 32
@@ -16059,7 +14851,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Closes a connection with no traffic in either
                             direction for this long. Default: 1h.'
                           maxLength: 32
@@ -16068,7 +14860,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: Sets `TCP_USER_TIMEOUT`, which closes a connection
                             if sent data is unacknowledged for this long because the
                             peer is dead or not reading.
@@ -16078,8 +14870,7 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: connect and user must be longer than zero
-                        rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'')
-                          && (!has(self.user) || self.user.matches(''[1-9]''))'
+                        rule: (has(self.connect)?self.connect:'5s').matches('[1-9]')&&(!has(self.user)||self.user.matches('[1-9]'))
                     tls:
                       allOf:
                       - anyOf:
@@ -16111,7 +14902,7 @@ spec:
                             name:
                               description: Name of the Secret.
                               maxLength: 253
-                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                              pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                               type: string
                           required:
                           - name
@@ -16135,12 +14926,12 @@ spec:
                                   description: 'Key in the Secret that holds the PEM
                                     certificates. Default: ca.crt.'
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   description: Name of the Secret.
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -16150,17 +14941,15 @@ spec:
                           type: object
                         identity:
                           description: Uses the sidecar's operator-issued identity
-                            as the certificate.
+                            as the certificate. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
-                                or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 anyOf:
                                 - enum:
                                   - NAMESPACE/ACCOUNT
-                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                 maxLength: 317
                                 type: string
                               maxItems: 64
@@ -16192,7 +14981,7 @@ spec:
                                 in the certificate.
                               items:
                                 maxLength: 253
-                                pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 type: string
                               maxItems: 16
                               minItems: 1
@@ -16211,11 +15000,10 @@ spec:
                       x-kubernetes-validations:
                       - message: exactly one of certificateSecret, selfSigned and
                           identity is required
-                        rule: '[has(self.certificateSecret), has(self.selfSigned),
-                          has(self.identity)].exists_one(set, set)'
+                        rule: '[has(self.certificateSecret),has(self.selfSigned),has(self.identity)].exists_one(set,set)'
                       - message: 'clientCa cannot be used with identity, whose accounts
                           define the allowed clients: remove clientCa'
-                        rule: '!has(self.identity) || !has(self.clientCa)'
+                        rule: '!has(self.identity)||!has(self.clientCa)'
                     trafficDistribution:
                       description: 'Whether to prefer backends in the pod''s zone.
                         Default: Auto.'
@@ -16230,47 +15018,36 @@ spec:
                   x-kubernetes-validations:
                   - message: port is required, unless address is a Unix socket, which
                       has none
-                    rule: 'has(self.service) || has(self.port) != (has(self.address)
-                      ? self.address : ''127.0.0.1'').startsWith(''unix:'')'
+                    rule: has(self.service)||has(self.port)!=(has(self.address)?self.address:'127.0.0.1').startsWith('unix:')
                   - message: 'address cannot be set with service or hostnames, because
                       it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address)
-                      ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                    rule: '!(has(self.service)||has(self.hostnames))||(has(self.address)?self.address:''127.0.0.1'')==''127.0.0.1'''
                   - message: 'a listener with service uses that Service''s names and
                       port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                    rule: '!has(self.service)||!(has(self.hostnames)||has(self.port))'
                   - message: 'plainText needs startTls: set it too, or remove plainText'
-                    rule: '!has(self.tls) || !has(self.tls.plainText) || self.tls.plainText
-                      == ''Refuse'' || has(self.tls.startTls)'
+                    rule: '!has(self.tls)||!has(self.tls.plainText)||self.tls.plainText==''Refuse''||has(self.tls.startTls)'
                   - message: 'rebalance cannot be used with balance: SourceHash, which
                       pins each client to a backend'
-                    rule: '!has(self.rebalance) || (has(self.balance) ? self.balance
-                      : ''LeastConnections'') != ''SourceHash'''
+                    rule: '!has(self.rebalance)||(has(self.balance)?self.balance:''LeastConnections'')!=''SourceHash'''
                   - message: 'a server name must not be in two routes: keep it in
                       one of them'
-                    rule: '!has(self.routes) || self.routes.all(r, r.serverNames.all(n,
-                      self.routes.exists_one(q, n in q.serverNames)))'
+                    rule: '!has(self.routes)||self.routes.all(r,r.serverNames.all(n,self.routes.exists_one(q,n
+                      in q.serverNames)))'
                   - message: 'health.udp is only for udp listeners: use http, postgres,
                       mysql or redis, or a connect check'
-                    rule: '!(has(self.health) && has(self.health.udp))'
+                    rule: '!(has(self.health)&&has(self.health.udp))'
                   - message: 'backends cannot be used with sites: move the backends
                       into a site'
-                    rule: '!has(self.sites) || !(!has(self.backends) || has(self.backends))
-                      || size((has(self.backends) ? self.backends : [])) == 0'
+                    rule: '!has(self.sites)||!(!has(self.backends)||has(self.backends))||size((has(self.backends)?self.backends:[]))==0'
                   - message: sites, backends or routes are required
-                    rule: 'has(self.routes) || has(self.sites) || has(self.service)
-                      || has(self.hostnames) || size((has(self.backends) ? self.backends
-                      : [])) > 0'
+                    rule: has(self.routes)||has(self.sites)||has(self.service)||has(self.hostnames)||size((has(self.backends)?self.backends:[]))>0
                   - message: backendTls.identity.accounts is required for backends
                       given by addresses or dns
-                    rule: '!has(self.backendTls) || !has(self.backendTls.identity)
-                      || has(self.backendTls.identity.accounts) || (has(self.sites)
-                      ? self.sites.all(s, s.backends.all(b, has(b.service))) : (has(self.backends)
-                      ? self.backends : []).all(b, has(b.service)))'
+                    rule: '!has(self.backendTls)||!has(self.backendTls.identity)||has(self.backendTls.identity.accounts)||(has(self.sites)?self.sites.all(s,s.backends.all(b,has(b.service))):(has(self.backends)?self.backends:[]).all(b,has(b.service)))'
                   - message: 'routes cannot be used with tls, backendTls, protocol
                       or rebalance: remove these, or routes'
-                    rule: '!has(self.routes) || !(has(self.tls) || has(self.backendTls)
-                      || has(self.protocol) || has(self.rebalance))'
+                    rule: '!has(self.routes)||!(has(self.tls)||has(self.backendTls)||has(self.protocol)||has(self.rebalance))'
                 maxItems: 16
                 type: array
                 x-kubernetes-list-map-keys:
@@ -16279,19 +15056,10 @@ spec:
                 x-kubernetes-validations:
                 - message: 'two listeners must not have the same address and port:
                     change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b,
-                    !has(b.service) && !has(b.hostnames) && (has(a.port) && has(b.port)
-                    ? a.port == b.port && ((has(a.address) ? a.address : ''127.0.0.1'')
-                    == (has(b.address) ? b.address : ''127.0.0.1'') || (has(a.address)
-                    ? a.address : ''127.0.0.1'') in [''0.0.0.0'', ''::''] || (has(b.address)
-                    ? b.address : ''127.0.0.1'') in [''0.0.0.0'', ''::'']) : (has(a.address)
-                    ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address :
-                    ''127.0.0.1''))))'
+                  rule: self.all(a,has(a.service)||has(a.hostnames)||self.exists_one(b,!has(b.service)&&!has(b.hostnames)&&(has(a.port)&&has(b.port)?a.port==b.port&&((has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1')||(has(a.address)?a.address:'127.0.0.1')in['0.0.0.0','::']||(has(b.address)?b.address:'127.0.0.1')in['0.0.0.0','::']):(has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1'))))
                 - message: 'two listeners must not capture the same name and port:
                     remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service)
-                    && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
-                    has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+                  rule: self.all(a,(!has(a.service)||self.exists_one(b,has(b.service)&&a.service==b.service))&&(!has(a.hostnames)||self.exists_one(b,has(b.hostnames)&&a.port==b.port&&a.hostnames==b.hostnames)))
               udp:
                 description: UDP listeners that the sidecar opens for the application.
                   Each client's datagrams are proxied to one backend.
@@ -16323,7 +15091,7 @@ spec:
                       anyOf:
                       - enum:
                         - an IP address without a port, such as 0.0.0.0
-                      - pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
+                      - pattern: ^((22[0-3]|2[01]\d|1\d{2}|[1-9]\d?)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3}|0\.0\.0\.0|::|::1)$
                       description: 'IP address to listen on. Default: 127.0.0.1.'
                       maxLength: 15
                       type: string
@@ -16339,55 +15107,36 @@ spec:
                               maxLength: 80
                               not:
                                 not:
-                                  pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                  pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                               type: string
                               x-kubernetes-validations:
                               - message: 'must be ip:port, as in 10.9.0.1:9000 or
                                   [fd00::1]:9000, or unix:/run/app.sock; for a host
                                   name, use dns: {host, port}'
-                                rule: self.startsWith('unix:/') || self.startsWith('[')
-                                  || self.find('.*:').findAll('[.]').size() >= 3
+                                rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                               - message: IPv4 octets must be 0 to 255
-                                rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                  n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                  - 1]].all(one, one.size() < 3 || (one.size() ==
-                                  3 && one < '256')))
+                                rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                               - message: a port must be a number from 1 to 65535
-                                rule: '[self.find('':\\d+$'')].all(port, port != '':0''
-                                  && (port.size() < 6 || (port.size() == 6 && port
-                                  <= '':65535'')))'
+                                rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                               - message: 'an address must not have more than one range:
                                   list several addresses instead'
                                 rule: '!self.matches(''\\{.*\\{'')'
                               - message: a range must be ascending, with the smaller
                                   number first as in {1...4}, and expand to at most
                                   1024 addresses
-                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                  n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                  && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                  < 1024)))'
+                                rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                               - message: must be a valid IPv6 address, as in [fd00::1]:9000
-                                rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                  g.size() > 3 && (g[0] != ''['' || g[1] == '''')
-                                  && (g[g.size() - 2] != '']'' || g[g.size() - 3]
-                                  == '''') && [self.findAll(''::+'')].all(gaps, gaps.size()
-                                  == 0 ? g.size() + (g[g.size() - 2].size() > 5 ?
-                                  1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::''
-                                  && g.size() + (g[g.size() - 2].size() > 5 ? 1 :
-                                  0) <= (g[0] == ''['' || g[g.size() - 2] == '']''
-                                  ? 10 : 9)))'
+                                rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                             maxItems: 16
                             minItems: 1
                             nullable: true
                             type: array
                           dns:
                             description: The addresses of a DNS name, re-resolved
-                              when its TTL expires.
+                              when its TTL expires. See the policy reference.
                             nullable: true
                             properties:
                               groupBy:
-                                description: How addresses are grouped into backends.
-                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -16396,17 +15145,14 @@ spec:
                                 anyOf:
                                 - enum:
                                   - a host name alone
-                                - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
-                                description: DNS name to resolve.
+                                - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                 maxLength: 253
                                 type: string
                               port:
-                                description: Port to use with each address.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
-                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
@@ -16415,9 +15161,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - 1500ms, 5s, 1h30m...
-                                - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                                description: Maximum time between lookups, regardless
-                                  of the TTL. Defaults to `5m`.
+                                - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                 maxLength: 32
                                 nullable: true
                                 type: string
@@ -16427,8 +15171,7 @@ spec:
                             x-kubernetes-validations:
                             - message: 'port is required for address records, and
                                 must be left out with record: Srv'
-                              rule: has(self.port) != (has(self.record) && self.record
-                                == 'Srv')
+                              rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                           service:
                             description: The endpoints of a Kubernetes Service.
                             nullable: true
@@ -16437,7 +15180,7 @@ spec:
                                 anyOf:
                                 - enum:
                                   - NAME alone, with the namespace in its own field
-                                - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 description: Name of the Service, such as `api`, without
                                   its namespace or domain.
                                 maxLength: 63
@@ -16447,7 +15190,7 @@ spec:
                                   the policy's namespace.
                                 maxLength: 63
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 type: string
                               port:
                                 anyOf:
@@ -16460,7 +15203,7 @@ spec:
                                 maximum: 65535
                                 minimum: 1
                                 nullable: true
-                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                 x-kubernetes-int-or-string: true
                             required:
                             - name
@@ -16476,8 +15219,7 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of service, addresses and dns is required
-                          rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                            set)'
+                          rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                       maxItems: 16
                       minItems: 1
                       type: array
@@ -16526,7 +15268,7 @@ spec:
                                 - enum:
                                   - 404, 200-299...
                                 - multipleOf: 1
-                                  pattern: ^[1-5][0-9]{2}(-[1-5][0-9]{2})?$
+                                  pattern: ^[1-5]\d{2}(-[1-5]\d{2})?$
                                 maxLength: 7
                                 maximum: 599
                                 minimum: 100
@@ -16537,13 +15279,12 @@ spec:
                               x-kubernetes-validations:
                               - message: a range must be ascending, with the smaller
                                   code first, as in 200-299
-                                rule: self.all(entry, [entry].all(range, string(range).size()
-                                  < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
+                                rule: self.all(entry,[entry].all(range,string(range).size()<7||string(range).substring(0,3)<=string(range).substring(4)))
                             host:
                               anyOf:
                               - enum:
                                 - HOST or HOST:PORT
-                              - pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                              - pattern: ^([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?$
                               maxLength: 259
                               nullable: true
                               type: string
@@ -16561,7 +15302,7 @@ spec:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Interval between checks of a backend. Default:
                             5s.'
                           maxLength: 32
@@ -16609,11 +15350,11 @@ spec:
                               properties:
                                 key:
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -16640,11 +15381,11 @@ spec:
                               properties:
                                 key:
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -16664,12 +15405,12 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: user needs passwordSecret
-                            rule: '!has(self.user) || has(self.passwordSecret)'
+                            rule: '!has(self.user)||has(self.passwordSecret)'
                         timeout:
                           anyOf:
                           - enum:
                             - 1500ms, 5s, 1h30m...
-                          - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                           description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           type: string
@@ -16683,11 +15424,11 @@ spec:
                               properties:
                                 key:
                                   maxLength: 253
-                                  pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                                  pattern: ^[-\w][-.\w]*$
                                   type: string
                                 name:
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -16697,7 +15438,7 @@ spec:
                               properties:
                                 name:
                                   maxLength: 253
-                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
                                   type: string
                               required:
                               - name
@@ -16710,7 +15451,7 @@ spec:
                                     anyOf:
                                     - enum:
                                       - NAMESPACE/ACCOUNT
-                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                                    - pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$
                                     maxLength: 317
                                     type: string
                                   maxItems: 64
@@ -16733,22 +15474,18 @@ spec:
                             serverName:
                               maxLength: 253
                               nullable: true
-                              pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                              pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                               type: string
                           type: object
                           x-kubernetes-validations:
                           - message: 'caSecret cannot be used with insecureSkipVerify,
                               which disables verification: remove one of them'
-                            rule: '!(has(self.insecureSkipVerify) ? self.insecureSkipVerify
-                              : false) || !has(self.caSecret)'
+                            rule: '!(has(self.insecureSkipVerify)?self.insecureSkipVerify:false)||!has(self.caSecret)'
                           - message: minVersion must not be newer than maxVersion
-                            rule: '!has(self.minVersion) || !has(self.maxVersion)
-                              || self.minVersion <= self.maxVersion'
+                            rule: '!has(self.minVersion)||!has(self.maxVersion)||self.minVersion<=self.maxVersion'
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret
                               or insecureSkipVerify: remove them'
-                            rule: '!has(self.identity) || !(has(self.caSecret) ||
-                              has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
-                              ? self.insecureSkipVerify : false))'
+                            rule: '!has(self.identity)||!(has(self.caSecret)||has(self.clientCertificateSecret)||(has(self.insecureSkipVerify)?self.insecureSkipVerify:false))'
                         udp:
                           description: Sends a datagram and waits for a reply.
                           nullable: true
@@ -16780,10 +15517,10 @@ spec:
                           type: object
                           x-kubernetes-validations:
                           - message: exactly one of send and sendHex is required
-                            rule: has(self.send) != has(self.sendHex)
+                            rule: has(self.send)!=has(self.sendHex)
                           - message: 'expect and expectHex cannot both be set: remove
                               one of them'
-                            rule: '!has(self.expect) || !has(self.expectHex)'
+                            rule: '!has(self.expect)||!has(self.expectHex)'
                         unhealthyThreshold:
                           description: 'Number of consecutive failed checks that mark
                             a backend down. Default: 1.'
@@ -16793,19 +15530,16 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: interval and timeout must be longer than zero
-                        rule: '(has(self.interval) ? self.interval : ''5s'').matches(''[1-9]'')
-                          && (has(self.timeout) ? self.timeout : ''2s'').matches(''[1-9]'')'
+                        rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: 'only one of http, postgres, mysql, redis and udp
                           is allowed: remove the others'
-                        rule: '(has(self.http) ? 1 : 0) + (has(self.postgres) ? 1
-                          : 0) + (has(self.mysql) ? 1 : 0) + (has(self.redis) ? 1
-                          : 0) + (has(self.udp) ? 1 : 0) <= 1'
+                        rule: (has(self.http)?1:0)+(has(self.postgres)?1:0)+(has(self.mysql)?1:0)+(has(self.redis)?1:0)+(has(self.udp)?1:0)<=1
                       - message: 'a udp check cannot use TLS: remove tls, or use an
                           http check'
-                        rule: '!has(self.tls) || !has(self.udp)'
+                        rule: '!has(self.tls)||!has(self.udp)'
                       - message: 'checks take their identity from backendTls: remove
                           tls.identity'
-                        rule: '!has(self.tls) || !has(self.tls.identity)'
+                        rule: '!has(self.tls)||!has(self.tls.identity)'
                     hostnames:
                       description: Intercepts traffic to an external host such as
                         `db.example.com` on `port`.
@@ -16823,10 +15557,10 @@ spec:
                       x-kubernetes-validations:
                       - message: 'localhost is the pod itself and cannot be captured:
                           use another name'
-                        rule: '!(''localhost'' in self)'
+                        rule: '!(''localhost''in self)'
                       - message: 'an IP address bypasses name resolution and cannot
                           be captured: use a host name'
-                        rule: self.all(name, name.matches('[a-z-]'))
+                        rule: self.all(name,name.matches('[a-z-]'))
                     maxSessions:
                       description: 'Maximum concurrent sessions. Default: 16384.'
                       maximum: 1048576
@@ -16835,7 +15569,7 @@ spec:
                     name:
                       description: Name of the listener in logs, metrics and errors.
                       maxLength: 63
-                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                       type: string
                     port:
                       description: Port to listen on.
@@ -16851,7 +15585,7 @@ spec:
                           anyOf:
                           - enum:
                             - NAME alone, with the namespace in its own field
-                          - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           description: Name of the Service, such as `api`, without
                             its namespace or domain.
                           maxLength: 63
@@ -16861,7 +15595,7 @@ spec:
                             namespace.
                           maxLength: 63
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           type: string
                         port:
                           anyOf:
@@ -16873,7 +15607,7 @@ spec:
                           maximum: 65535
                           minimum: 1
                           nullable: true
-                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                           x-kubernetes-int-or-string: true
                       required:
                       - name
@@ -16883,7 +15617,7 @@ spec:
                       anyOf:
                       - enum:
                         - 1500ms, 5s, 1h30m...
-                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                       description: 'Idle timeout of a session, which pins a client''s
                         datagrams to one backend. Default: 1m.'
                       maxLength: 32
@@ -16904,45 +15638,27 @@ spec:
                                     maxLength: 80
                                     not:
                                       not:
-                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                        pattern: ^((((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})(\.((25[0-5]|(2[0-4]|1\d|[1-9])?\d)|\{(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.\.\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})\]):((6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})|\{(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\.\.\.(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})\})|unix:/[-\w./@%+=]*(\{\d{1,5}\.\.\.\d{1,5}\})?[-\w./@%+=]*[-\w.@%+=}])$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: 'must be ip:port, as in 10.9.0.1:9000
                                         or [fd00::1]:9000, or unix:/run/app.sock;
                                         for a host name, use dns: {host, port}'
-                                      rule: self.startsWith('unix:/') || self.startsWith('[')
-                                        || self.find('.*:').findAll('[.]').size()
-                                        >= 3
+                                      rule: self.startsWith('unix:/')||self.startsWith('[')||self.find('.*:').findAll('[.]').size()>=3
                                     - message: IPv4 octets must be 0 to 255
-                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n,
-                                        n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size()
-                                        - 1]].all(one, one.size() < 3 || (one.size()
-                                        == 3 && one < '256')))
+                                      rule: self.startsWith('[')||[self.find('.*:').findAll('\\d+')].all(n,n.size()<4||[n[0],n[1],n[2],n[3],n[n.size()-1]].all(one,one.size()<3||(one.size()==3&&one<'256')))
                                     - message: a port must be a number from 1 to 65535
-                                      rule: '[self.find('':\\d+$'')].all(port, port
-                                        != '':0'' && (port.size() < 6 || (port.size()
-                                        == 6 && port <= '':65535'')))'
+                                      rule: '[self.find('':\\d+$'')].all(port,port!='':0''&&(port.size()<6||(port.size()==6&&port<='':65535'')))'
                                     - message: 'an address must not have more than
                                         one range: list several addresses instead'
                                       rule: '!self.matches(''\\{.*\\{'')'
                                     - message: a range must be ascending, with the
                                         smaller number first as in {1...4}, and expand
                                         to at most 1024 addresses
-                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,
-                                        n.size() != 1 && (n.size() != 2 || (self.contains(''...'')
-                                        && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0])
-                                        < 1024)))'
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n,n.size()!=1&&(n.size()!=2||(self.contains(''...'')&&int(n[0])<=int(n[1])&&int(n[1])-int(n[0])<1024)))'
                                     - message: must be a valid IPv6 address, as in
                                         [fd00::1]:9000
-                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g,
-                                        g.size() > 3 && (g[0] != ''['' || g[1] ==
-                                        '''') && (g[g.size() - 2] != '']'' || g[g.size()
-                                        - 3] == '''') && [self.findAll(''::+'')].all(gaps,
-                                        gaps.size() == 0 ? g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) == 9 : gaps.size()
-                                        == 1 && gaps[0] == ''::'' && g.size() + (g[g.size()
-                                        - 2].size() > 5 ? 1 : 0) <= (g[0] == ''[''
-                                        || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                      rule: '!self.startsWith(''['')||[self.split('':'')].all(g,g.size()>3&&(g[0]!=''[''||g[1]=='''')&&(g[g.size()-2]!='']''||g[g.size()-3]=='''')&&[self.findAll(''::+'')].all(gaps,gaps.size()==0?g.size()+(g[g.size()-2].size()>5?1:0)==9:gaps.size()==1&&gaps[0]==''::''&&g.size()+(g[g.size()-2].size()>5?1:0)<=(g[0]==''[''||g[g.size()-2]=='']''?10:9)))'
                                   maxItems: 16
                                   minItems: 1
                                   nullable: true
@@ -16959,7 +15675,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - a host name alone
-                                      - pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      - pattern: ^\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?$
                                       maxLength: 253
                                       type: string
                                     port:
@@ -16975,7 +15691,7 @@ spec:
                                       anyOf:
                                       - enum:
                                         - 1500ms, 5s, 1h30m...
-                                      - pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
                                       maxLength: 32
                                       nullable: true
                                       type: string
@@ -16985,8 +15701,7 @@ spec:
                                   x-kubernetes-validations:
                                   - message: 'port is required for address records,
                                       and must be left out with record: Srv'
-                                    rule: has(self.port) != (has(self.record) && self.record
-                                      == 'Srv')
+                                    rule: has(self.port)!=(has(self.record)&&self.record=='Srv')
                                 service:
                                   nullable: true
                                   properties:
@@ -16995,13 +15710,13 @@ spec:
                                       - enum:
                                         - NAME alone, with the namespace in its own
                                           field
-                                      - pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      - pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       maxLength: 63
                                       type: string
                                     namespace:
                                       maxLength: 63
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       type: string
                                     port:
                                       anyOf:
@@ -17011,7 +15726,7 @@ spec:
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
-                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                                       x-kubernetes-int-or-string: true
                                   required:
                                   - name
@@ -17025,19 +15740,18 @@ spec:
                               x-kubernetes-validations:
                               - message: exactly one of service, addresses and dns
                                   is required
-                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set,
-                                  set)'
+                                rule: '[has(self.service),has(self.addresses),has(self.dns)].exists_one(set,set)'
                             maxItems: 4
                             minItems: 1
                             type: array
                           name:
                             maxLength: 63
-                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            pattern: ^[a-z0-9]+(-+[a-z0-9]+)*$
                             type: string
                             x-kubernetes-validations:
                             - message: '"all" is reserved for listeners without sites:
                                 choose another name'
-                              rule: self != 'all'
+                              rule: self!='all'
                         required:
                         - backends
                         - name
@@ -17062,26 +15776,22 @@ spec:
                   x-kubernetes-validations:
                   - message: 'address cannot be set with service or hostnames, because
                       it is assigned per pod: remove address'
-                    rule: '!(has(self.service) || has(self.hostnames)) || (has(self.address)
-                      ? self.address : ''127.0.0.1'') == ''127.0.0.1'''
+                    rule: '!(has(self.service)||has(self.hostnames))||(has(self.address)?self.address:''127.0.0.1'')==''127.0.0.1'''
                   - message: 'a listener with service uses that Service''s names and
                       port: remove hostnames and port'
-                    rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
+                    rule: '!has(self.service)||!(has(self.hostnames)||has(self.port))'
                   - message: port is required, unless service is set, which includes
                       a port
-                    rule: has(self.port) != has(self.service)
+                    rule: has(self.port)!=has(self.service)
                   - message: 'backends cannot be used with sites: move the backends
                       into a site'
-                    rule: '!has(self.sites) || !has(self.backends) || size(self.backends)
-                      == 0'
+                    rule: '!has(self.sites)||!has(self.backends)||size(self.backends)==0'
                   - message: sites or backends is required unless service or hostnames
                       is set
-                    rule: has(self.backends) || has(self.sites) || has(self.service)
-                      || has(self.hostnames)
+                    rule: has(self.backends)||has(self.sites)||has(self.service)||has(self.hostnames)
                   - message: 'health.postgres, health.mysql and health.redis are only
                       for tcp listeners: use udp or http, or a connect check'
-                    rule: '!has(self.health) || !(has(self.health.postgres) || has(self.health.mysql)
-                      || has(self.health.redis))'
+                    rule: '!has(self.health)||!(has(self.health.postgres)||has(self.health.mysql)||has(self.health.redis))'
                 maxItems: 16
                 type: array
                 x-kubernetes-list-map-keys:
@@ -17090,115 +15800,67 @@ spec:
                 x-kubernetes-validations:
                 - message: 'two listeners must not have the same address and port:
                     change one of them'
-                  rule: 'self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b,
-                    !has(b.service) && !has(b.hostnames) && a.port == b.port && ((has(a.address)
-                    ? a.address : ''127.0.0.1'') == (has(b.address) ? b.address :
-                    ''127.0.0.1'') || (has(a.address) ? a.address : ''127.0.0.1'')
-                    in [''0.0.0.0'', ''::''] || (has(b.address) ? b.address : ''127.0.0.1'')
-                    in [''0.0.0.0'', ''::''])))'
+                  rule: self.all(a,has(a.service)||has(a.hostnames)||self.exists_one(b,!has(b.service)&&!has(b.hostnames)&&a.port==b.port&&((has(a.address)?a.address:'127.0.0.1')==(has(b.address)?b.address:'127.0.0.1')||(has(a.address)?a.address:'127.0.0.1')in['0.0.0.0','::']||(has(b.address)?b.address:'127.0.0.1')in['0.0.0.0','::'])))
                 - message: 'two listeners must not capture the same name and port:
                     remove one of them'
-                  rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service)
-                    && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
-                    has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
+                  rule: self.all(a,(!has(a.service)||self.exists_one(b,has(b.service)&&a.service==b.service))&&(!has(a.hostnames)||self.exists_one(b,has(b.hostnames)&&a.port==b.port&&a.hostnames==b.hostnames)))
             type: object
             x-kubernetes-validations:
             - message: 'a listener''s Unix socket must be in a pod volume: add the
                 volume to injection.volumeMounts'
-              rule: '!has(self.http) || self.http.all(l, !(has(l.address) ? l.address
-                : ''127.0.0.1'').startsWith(''unix:'') || self.injection.volumeMounts.exists(m,
-                (has(l.address) ? l.address : ''127.0.0.1'').startsWith(''unix:''
-                + m.mountPath + ''/'')))'
+              rule: '!has(self.http)||self.http.all(l,!(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:'')||self.injection.volumeMounts.exists(m,(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:''+m.mountPath+''/'')))'
             - message: 'a listener''s Unix socket must be in a pod volume: add the
                 volume to injection.volumeMounts'
-              rule: '!has(self.tcp) || self.tcp.all(l, !(has(l.address) ? l.address
-                : ''127.0.0.1'').startsWith(''unix:'') || self.injection.volumeMounts.exists(m,
-                (has(l.address) ? l.address : ''127.0.0.1'').startsWith(''unix:''
-                + m.mountPath + ''/'')))'
+              rule: '!has(self.tcp)||self.tcp.all(l,!(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:'')||self.injection.volumeMounts.exists(m,(has(l.address)?l.address:''127.0.0.1'').startsWith(''unix:''+m.mountPath+''/'')))'
             - message: 'a tcp and an http listener must not have the same address
                 and port: change one of them'
-              rule: '!has(self.http) || !has(self.tcp) || self.http.all(a, has(a.service)
-                || has(a.hostnames) || self.tcp.all(b, has(b.service) || has(b.hostnames)
-                || (has(a.port) && has(b.port) ? a.port != b.port || ((has(a.address)
-                ? a.address : ''127.0.0.1'') != (has(b.address) ? b.address : ''127.0.0.1'')
-                && !((has(a.address) ? a.address : ''127.0.0.1'') in [''0.0.0.0'',
-                ''::'']) && !((has(b.address) ? b.address : ''127.0.0.1'') in [''0.0.0.0'',
-                ''::''])) : (has(a.address) ? a.address : ''127.0.0.1'') != (has(b.address)
-                ? b.address : ''127.0.0.1''))))'
+              rule: '!has(self.http)||!has(self.tcp)||self.http.all(a,has(a.service)||has(a.hostnames)||self.tcp.all(b,has(b.service)||has(b.hostnames)||(has(a.port)&&has(b.port)?a.port!=b.port||((has(a.address)?a.address:''127.0.0.1'')!=(has(b.address)?b.address:''127.0.0.1'')&&!((has(a.address)?a.address:''127.0.0.1'')in[''0.0.0.0'',''::''])&&!((has(b.address)?b.address:''127.0.0.1'')in[''0.0.0.0'',''::''])):(has(a.address)?a.address:''127.0.0.1'')!=(has(b.address)?b.address:''127.0.0.1''))))'
             - message: listener names must be unique across http, tcp and udp
-              rule: '!has(self.http) || ((!has(self.tcp) || self.tcp.all(b, !self.http.exists(a,
-                a.name == b.name))) && (!has(self.udp) || self.udp.all(b, !self.http.exists(a,
-                a.name == b.name))))'
+              rule: '!has(self.http)||((!has(self.tcp)||self.tcp.all(b,!self.http.exists(a,a.name==b.name)))&&(!has(self.udp)||self.udp.all(b,!self.http.exists(a,a.name==b.name))))'
             - message: listener names must be unique across http, tcp and udp
-              rule: '!has(self.tcp) || !has(self.udp) || self.tcp.all(a, !self.udp.exists(b,
-                a.name == b.name))'
+              rule: '!has(self.tcp)||!has(self.udp)||self.tcp.all(a,!self.udp.exists(b,a.name==b.name))'
             - message: 'a listener must not use kv.port or 15471, which the key-value
                 store needs: change the listener''s port, or kv.port'
-              rule: '!has(self.kv) || !has(self.http) || self.http.all(l, !has(l.port)
-                || has(l.hostnames) || (l.port != 15471 && (l.port != self.kv.port
-                || !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'',
-                ''0.0.0.0'', ''::'']))))'
+              rule: '!has(self.kv)||!has(self.http)||self.http.all(l,!has(l.port)||has(l.hostnames)||(l.port!=15471&&(l.port!=self.kv.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))))'
             - message: 'a listener must not use kv.port or 15471, which the key-value
                 store needs: change the listener''s port, or kv.port'
-              rule: '!has(self.kv) || !has(self.tcp) || self.tcp.all(l, !has(l.port)
-                || has(l.hostnames) || (l.port != 15471 && (l.port != self.kv.port
-                || !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'',
-                ''0.0.0.0'', ''::'']))))'
+              rule: '!has(self.kv)||!has(self.tcp)||self.tcp.all(l,!has(l.port)||has(l.hostnames)||(l.port!=15471&&(l.port!=self.kv.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))))'
             - message: 'a listener must not use kv.redis.port: change one of the ports'
-              rule: '!has(self.kv) || !has(self.kv.redis) || !has(self.http) || self.http.all(l,
-                !has(l.port) || has(l.hostnames) || l.port != self.kv.redis.port ||
-                !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'',
-                ''0.0.0.0'', ''::'']))'
+              rule: '!has(self.kv)||!has(self.kv.redis)||!has(self.http)||self.http.all(l,!has(l.port)||has(l.hostnames)||l.port!=self.kv.redis.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))'
             - message: 'a listener must not use kv.redis.port: change one of the ports'
-              rule: '!has(self.kv) || !has(self.kv.redis) || !has(self.tcp) || self.tcp.all(l,
-                !has(l.port) || has(l.hostnames) || l.port != self.kv.redis.port ||
-                !((has(l.address) ? l.address : ''127.0.0.1'') in [''127.0.0.1'',
-                ''0.0.0.0'', ''::'']))'
+              rule: '!has(self.kv)||!has(self.kv.redis)||!has(self.tcp)||self.tcp.all(l,!has(l.port)||has(l.hostnames)||l.port!=self.kv.redis.port||!((has(l.address)?l.address:''127.0.0.1'')in[''127.0.0.1'',''0.0.0.0'',''::'']))'
             - message: 'kv.snapshot.mountPath must be in a volume that the sidecar
                 can write to: add the volume to injection.volumeMounts'
-              rule: '!has(self.kv) || !has(self.kv.snapshot) || self.injection.volumeMounts.exists(m,
-                !(has(m.readOnly) ? m.readOnly : false) && (self.kv.snapshot.mountPath
-                + ''/'').startsWith(m.mountPath + ''/''))'
+              rule: '!has(self.kv)||!has(self.kv.snapshot)||self.injection.volumeMounts.exists(m,!(has(m.readOnly)?m.readOnly:false)&&(self.kv.snapshot.mountPath+''/'').startsWith(m.mountPath+''/''))'
             - message: 'injection.resources.limits.memory must be at least 32Mi more
                 than kv.maxSize: raise the limit, or lower maxSize'
-              rule: '!has(self.kv) || !has(self.injection.resources.limits.memory)
-                || quantity(string(self.injection.resources.limits.memory)).compareTo(quantity(string(self.kv.maxSize)).add(quantity(''32Mi'')))
-                >= 0'
+              rule: '!has(self.kv)||!has(self.injection.resources.limits.memory)||quantity(string(self.injection.resources.limits.memory)).compareTo(quantity(string(self.kv.maxSize)).add(quantity(''32Mi'')))>=0'
             - message: cache.name and kv.name must be equal, because cache groups
                 and kv find their peers under one name
-              rule: '!has(self.http) || self.http.all(a, !has(a.cache) || !has(a.cache.group)
-                || !has(a.cache.name) || (has(self.kv) ? has(self.kv.name) && self.kv.name
-                == a.cache.name : self.http.all(b, !has(b.cache) || !has(b.cache.group)
-                || !has(b.cache.name) || b.cache.name == a.cache.name)))'
+              rule: '!has(self.http)||self.http.all(a,!has(a.cache)||!has(a.cache.group)||!has(a.cache.name)||(has(self.kv)?has(self.kv.name)&&self.kv.name==a.cache.name:self.http.all(b,!has(b.cache)||!has(b.cache.group)||!has(b.cache.name)||b.cache.name==a.cache.name)))'
             - message: 'a file sourced from a key requires the key-value store: kv
                 must be set'
-              rule: '!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key)
-                && (!has(i.template) || i.template.values.all(v, !has(v.key) && !has(v.prefix))))'
+              rule: '!has(self.files)||has(self.kv)||self.files.items.all(i,!has(i.key)&&(!has(i.template)||i.template.values.all(v,!has(v.key)&&!has(v.prefix))))'
             - message: 'a listener must not use port 15472 or 15473, which the mesh
                 needs: change the listener''s port'
-              rule: '!has(self.mesh) || !has(self.http) || self.http.all(l, !has(l.port)
-                || !(l.port in [15472, 15473]))'
+              rule: '!has(self.mesh)||!has(self.http)||self.http.all(l,!has(l.port)||!(l.port
+                in[15472,15473]))'
             - message: 'a listener must not use port 15472 or 15473, which the mesh
                 needs: change the listener''s port'
-              rule: '!has(self.mesh) || !has(self.tcp) || self.tcp.all(l, !has(l.port)
-                || !(l.port in [15472, 15473]))'
+              rule: '!has(self.mesh)||!has(self.tcp)||self.tcp.all(l,!has(l.port)||!(l.port
+                in[15472,15473]))'
             - message: 'kv.port must not be 15472 or 15473, which the mesh needs:
                 change kv.port'
-              rule: '!has(self.mesh) || !has(self.kv) || !(self.kv.port in [15472,
-                15473])'
+              rule: '!has(self.mesh)||!has(self.kv)||!(self.kv.port in[15472,15473])'
             - message: 'mesh needs a native sidecar, which starts before the application:
                 set injection.mode to Auto or Native'
-              rule: '!has(self.mesh) || self.injection.mode != ''Container'''
+              rule: '!has(self.mesh)||self.injection.mode!=''Container'''
             - message: s3 adds a listener named s3 on port 15469, so other listeners
                 must not use that name or port
-              rule: '!has(self.s3) || !has(self.http) || self.http.all(l, l.name !=
-                ''s3'' && (!has(l.port) || l.port != 15469))'
+              rule: '!has(self.s3)||!has(self.http)||self.http.all(l,l.name!=''s3''&&(!has(l.port)||l.port!=15469))'
             - message: s3.cache.name must equal kv.name and the names of other cache
                 groups, which find their peers under one name
-              rule: '!has(self.s3) || !has(self.s3.cache) || [self.s3.cache].all(c,
-                !has(c.group) || !has(c.name) || (has(self.kv) ? has(self.kv.name)
-                && self.kv.name == c.name : !has(self.http) || self.http.all(b, !has(b.cache)
-                || !has(b.cache.group) || !has(b.cache.name) || b.cache.name == c.name)))'
+              rule: '!has(self.s3)||!has(self.s3.cache)||[self.s3.cache].all(c,!has(c.group)||!has(c.name)||(has(self.kv)?has(self.kv.name)&&self.kv.name==c.name:!has(self.http)||self.http.all(b,!has(b.cache)||!has(b.cache.group)||!has(b.cache.name)||b.cache.name==c.name)))'
           status:
             description: The most recently observed status of the policy.
             nullable: true
@@ -17206,32 +15868,22 @@ spec:
               conditions:
                 default: []
                 description: Accepted, ResolvedRefs, Programmed and Ready are always
-                  present.
+                  present. See the policy reference.
                 items:
                   properties:
                     lastTransitionTime:
-                      description: lastTransitionTime is the last time the condition
-                        transitioned from one status to another.
                       format: date-time
                       type: string
                     message:
-                      description: message is a human readable message indicating
-                        details about the transition.
                       type: string
                     observedGeneration:
-                      description: observedGeneration represents the .metadata.generation
-                        that the condition was set based upon.
                       format: int64
                       type: integer
                     reason:
-                      description: reason contains a programmatic identifier indicating
-                        the reason for the condition's last transition.
                       type: string
                     status:
-                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
-                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -17429,7 +16081,7 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: a cluster policy name must be at most 55 characters
-          rule: self.metadata.name.size() <= 55
+          rule: self.metadata.name.size()<=55
     served: true
     storage: true
     subresources:

@@ -19,7 +19,7 @@ pub const MAX_REPORTED_ERROR_CHARS: usize = 500;
 pub struct SidecarStatus {
     /// Version of the sidecar binary.
     pub version: String,
-    /// The newest configuration version that the sidecar supports. `None` if it is too old to report that.
+    /// The configuration version that the sidecar reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config_version: Option<u32>,
     /// Policy generation of the active configuration. `None` for a hand-written configuration.
@@ -30,9 +30,8 @@ pub struct SidecarStatus {
     pub hash: Option<String>,
     /// The most recent configurations that the sidecar tried to load but rejected.
     pub refused: Vec<RejectedConfiguration>,
-    /// Current problems, ordered by failed calls. `None` for an older sidecar, which has only `remarks`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<SidecarProblem>>,
+    /// Current problems, ordered by failed calls.
+    pub problems: Vec<SidecarProblem>,
     /// The text of the problems that degrade the sidecar itself, such as a failing cache store.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,

@@ -59,10 +59,7 @@ impl<'a> Operator<'a> {
 
     /// Like [`install`](Self::install), but uses the previous chart version with the current images.
     pub async fn install_previous_chart(&self) -> Result<()> {
-        // That chart's default image names have no registry.
-        let local_images = ["image.registry=localhost", "sidecarImage.registry=localhost"];
-        let values = if env::var_os("E2E_HELM_VALUES").is_some() { &[][..] } else { &local_images };
-        self.install_other_chart("e2e/previous/sidecar-operator-0.1.0.tgz", values).await
+        self.install_other_chart("e2e/suites/versions/sidecar-operator-0.1.0.tgz", &[]).await
     }
 
     /// Like [`install`](Self::install), but uses the chart at the given path.

@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/start/*.md")), *sorted(ROOT.glob("docs/guides/*.md"))]
 # An example that is not a whole policy shows a part of one of these objects.
 PARENTS = [(), ("spec",), ("spec", "http"), ("spec", "http", "sites"), ("spec", "s3"), ("spec", "tcp")]
-REMEDY = "Make room by changing LOW_PRIORITY_PATHS in crds/src/generate/descriptions.rs, and run `make generate`."
+REMEDY = "Remove its object from UNDESCRIBED_PATHS in crds/src/generate/descriptions.rs, and run `make generate`."
 
 
 def main() -> None:

@@ -84,8 +84,7 @@ spec:
         summary: {{ `All health checks for listener {{ $labels.listener }} of {{ $labels.namespace }}/{{ $labels.pod }} are failing, but requests succeed` | quote }}
         description: The sidecar is using the last site's backends despite their failing checks. Fix the health check's path or port, or repair the backends.
     - alert: SidecarErrors
-      # Clients also cancel requests for reasons of their own, so those have a higher threshold. The last clause is for
-      # older sidecars.
+      # Clients also cancel requests for reasons of their own, so those have a higher threshold.
       expr: |-
         sum by (namespace, listener) (rate(sidecar_http_outcomes_total{outcome=~"ServerError|Refused"}[5m]))
         /
@@ -96,13 +95,6 @@ spec:
         /
         sum by (namespace, listener) (rate(sidecar_http_outcomes_total[5m]))
         > 0.2
-        or
-        sum by (namespace, listener) (rate({__name__=~"sidecar_http_requests_total|sidecar_http_own_answers_total", code="5xx"}[5m]))
-        /
-        sum by (namespace, listener) (rate(sidecar_http_request_duration_seconds_count[5m]))
-        > 0.05
-        unless
-        sum by (namespace, listener) (sidecar_http_outcomes_total)
       for: 10m
       labels:
         severity: warning

@@ -121,11 +121,6 @@ impl FileItem {
             _ => None,
         }
     }
-
-    /// Returns `true` if the item is a template or a directory, both of which combine several values.
-    pub(crate) fn is_template_or_directory(&self) -> bool {
-        self.template.is_some() || self.settings.path.is_directory()
-    }
 }
 
 impl TemplateValue<TemplateValueFile> {

@@ -26,7 +26,7 @@ pub type TcpListener = settings::TcpListener<ResolvedTypes>;
 pub type TcpRoute = settings::TcpRoute<ResolvedTypes>;
 pub type UdpListener = settings::UdpListener<ResolvedTypes>;
 
-/// The operator expands shorthands, so that older sidecars can read its configurations.
+/// A configuration has no shorthands, because the operator expands them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NoShorthand {}
 

@@ -1,10 +1,8 @@
 //! `SidecarConfig`, the only type that the operator sends to a sidecar. It is also the configuration file
 //! format of a standalone sidecar.
 //!
-//! The operator writes one ConfigMap key per configuration version
-//! ([`names::config_key`](crate::names::config_key)), and a sidecar reads the newest version it supports.
-//! Unknown fields are reported but not fatal, so older sidecars keep receiving updates after an operator
-//! upgrade.
+//! The operator writes one document, and only ever adds fields to it, which it omits at their defaults. A sidecar
+//! leaves a part as it was if it does not know one of its fields, so a setting belongs in the part that it restricts.
 
 mod acme;
 mod authentication;
@@ -22,11 +20,6 @@ mod oauth2_proxy;
 mod server_check;
 mod tls;
 mod trace;
-mod version5;
-mod version6;
-mod version7;
-mod version8;
-mod versions;
 
 pub use acme::{Acme, AcmeChallenge, ExternalAccount};
 pub use authentication::{
@@ -66,17 +59,6 @@ use crate::{
     listener::{ListenerKind, ListenerView},
     units::Duration,
 };
-
-/// The baseline configuration version, which every sidecar supports.
-pub const BASE_CONFIG_VERSION: u32 = 1;
-
-/// The newest configuration version that this release supports.
-///
-/// Older sidecars mishandle newer features. They reject the entire configuration if a listener has
-/// `tls.identity`, and reject a listener if a route has `retry`. They ignore `routes`, logins and trusted
-/// proxies, and bind a listener for intercepted traffic to 127.0.0.1. A configuration with these features is
-/// therefore written once per version, and each older version is [downgraded](SidecarConfig::for_version).
-pub const NEWEST_CONFIG_VERSION: u32 = 8;
 
 /// The complete configuration of one sidecar.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -208,21 +190,6 @@ impl SidecarConfig {
     fn has_listeners_with_identity(&self) -> bool {
         self.http.iter().any(identity::http_needs_identity)
             || self.tcp.iter().any(identity::tcp_needs_identity)
-    }
-
-    /// Returns the minimum configuration version that supports every feature in use.
-    pub fn required_version(&self) -> u32 {
-        versions::required_version(self)
-    }
-
-    /// Returns a downgraded copy for sidecars that support at most `version`.
-    ///
-    /// An unsupported listener is removed if it needs an identity or intercepts a host name. It responds with
-    /// 503 if it uses routes, trusted proxies or logins. Ignoring these features would be unsafe: all traffic
-    /// would go to the first site, clients could spoof their address, or anyone would be let in.
-    #[must_use]
-    pub fn for_version(&self, version: u32) -> Self {
-        versions::downgrade(self, version)
     }
 }
 

@@ -22,7 +22,7 @@ macro_rules! codes {
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum Code {
             $($($code,)+)+
-            /// A remark of an older sidecar, or a problem that only a newer one knows.
+            /// A problem without a code of its own, or with one that only a newer sidecar knows.
             #[default]
             #[serde(other)]
             Impaired,

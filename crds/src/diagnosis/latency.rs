@@ -33,7 +33,7 @@ pub fn estimate_quantile(buckets: impl Iterator<Item = (f64, f64)> + Clone, quan
         if rank <= count {
             let estimate = lower + (upper - lower) * rank / count;
             let (min, max) = (upper * (1.0 - MAX_ERROR), lower * (1.0 + MAX_ERROR));
-            // The first bucket, and those of older sidecars, are too wide for this.
+            // The first bucket is too wide for this.
             return Some(if min <= max { estimate.clamp(min, max) } else { estimate });
         }
         rank -= count;

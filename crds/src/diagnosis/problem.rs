@@ -49,7 +49,7 @@ pub struct SidecarProblem {
     /// The called Service as `NAMESPACE/NAME`, if the subject leads to exactly one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// The name of the listener whose calls or backends have the problem. Older sidecars omit it.
+    /// The name of the listener whose calls or backends have the problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listener: Option<String>,
     /// If the sidecar has this fault, it reports that instead.

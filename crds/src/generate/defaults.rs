@@ -164,7 +164,7 @@ impl<'a> RuleRewriter<'a> {
 }
 
 /// Returns the length of the next token: a string literal, a dotted path or a single character.
-fn token_length(rule: &str) -> usize {
+pub(super) fn token_length(rule: &str) -> usize {
     let mut characters = rule.char_indices();
     let Some((_, first)) = characters.next() else { return 0 };
     if first == '\'' {
@@ -184,7 +184,7 @@ fn token_length(rule: &str) -> usize {
     }
 }
 
-fn is_identifier_char(character: char) -> bool {
+pub(super) fn is_identifier_char(character: char) -> bool {
     character.is_ascii_alphanumeric() || character == '_'
 }
 

@@ -1,6 +1,7 @@
 //! Generates the CRDs, the references and the `SidecarConfig` schema from the API types.
 
 mod cluster_fields;
+mod compact;
 mod defaults;
 mod descriptions;
 mod null_guards;
@@ -12,8 +13,9 @@ use serde_json::{Map, Value, json};
 
 pub use self::reference::{file_reference, policy_reference};
 use self::{
-    cluster_fields::cluster_policy_fields, defaults::strip_list_defaults, descriptions::shorten_descriptions,
-    null_guards::reject_empty_security_settings, spellings::suggest_spellings,
+    cluster_fields::cluster_policy_fields, compact::compact_validations, defaults::strip_list_defaults,
+    descriptions::shorten_descriptions, null_guards::reject_empty_security_settings,
+    spellings::suggest_spellings,
 };
 use crate::{
     config::SidecarConfig, policy::SidecarPolicy, settings::ACCOUNT_NAME_PATTERN, units::ADDRESS_PATTERN,
@@ -45,23 +47,10 @@ pub fn cluster_policy_crd() -> Result<Value, serde_json::Error> {
 fn prepare_for_installation(mut crd: Value) -> Value {
     let schema = openapi_schema_mut(&mut crd);
     reject_empty_security_settings(schema);
-    remove_redundant_keywords(schema);
     suggest_spellings(schema);
+    compact_validations(schema);
     shorten_descriptions(schema);
     crd
-}
-
-/// Leaves more room for descriptions. Lists are atomic by default, and no pattern of a field with a minimum
-/// length matches an empty string.
-fn remove_redundant_keywords(schema: &mut Value) {
-    let Some(keywords) = schema.as_object_mut() else { return };
-    let has_pattern = keywords.contains_key("pattern");
-    keywords.retain(|name, value| match name.as_str() {
-        "x-kubernetes-list-type" => *value != "atomic",
-        "minLength" => !has_pattern || *value != 1,
-        _ => true,
-    });
-    keywords.values_mut().for_each(remove_redundant_keywords);
 }
 
 /// Returns the SidecarPolicy CRD for checks without an API server. It has the full descriptions, and leaves

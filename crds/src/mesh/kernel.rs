@@ -12,7 +12,7 @@ pub const DESTINATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub const MAX_DESTINATIONS: u32 = 4096;
 
 /// A datagram to the loopback address concerns the ports that the pod forwards elsewhere. `Refuse` to this port closes
-/// all of them, and `Direct` to another port exempts that one. Older rules drop these datagrams without effect.
+/// all of them, and `Direct` to another port exempts that one.
 pub const ALL_FORWARDED_PORTS: u16 = crate::names::MESH_TUNNEL_PORT;
 
 /// The networks whose addresses are redirected unless the operator is told otherwise.

@@ -58,7 +58,7 @@ pub enum LookupKey {
 
 impl LookupKey {
     /// Returns the key of a node's address and port, which is answered with `ServiceAddress` if it is a meshed pod's
-    /// `hostPort`. An older operator would end the stream at a new variant, so this is a name that no Service has.
+    /// `hostPort`. It is sent as a name that no Service has.
     pub fn for_host_port(address: SocketAddr) -> Self {
         Self::Endpoints(format!("{HOST_PORT_PREFIX}{address}"))
     }

@@ -14,7 +14,4 @@ pub use pod::{
     STRICT_GENERATION_ENV_VAR, ServedPort,
 };
 pub use probe::{PROBE_TOKEN_HEADER, PROBES_ENV_VAR, RewrittenProbe};
-pub use report::{
-    COARSE_LATENCY_BOUNDS_MICROS, Direction, Edge, EdgeKey, EdgeProtocol, EdgeStats, EdgeTransport,
-    MESH_PATH, MeshReport,
-};
+pub use report::{Direction, Edge, EdgeKey, EdgeProtocol, EdgeStats, EdgeTransport, MESH_PATH, MeshReport};

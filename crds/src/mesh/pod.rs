@@ -23,15 +23,13 @@ pub const POD_UID_ENV_VAR: &str = "SIDECAR_POD_UID";
 /// How traffic reaches the sidecar of a meshed pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MeshCapture {
-    /// The hosts file maps Service names to loopback addresses.
-    #[default]
-    HostsFile,
     /// Kernel rules redirect TCP connections in both directions, and keep the caller's address.
     Transparent,
-    /// Kernel rules redirect only outbound TCP connections, as in the pods of older operators.
-    Redirect,
-    /// Like `Redirect`, and a filter resets inbound plaintext connections to ports that are not open.
-    Filtered,
+    /// The hosts file maps Service names to loopback addresses. This is also assumed of a running pod whose capture
+    /// is unknown, because every meshed pod accepts tunnels on the sidecar's own port.
+    #[default]
+    #[serde(other)]
+    HostsFile,
 }
 
 /// A container port of the pod and a Service port that leads to it, written as `8080=web:80`.
@@ -48,8 +46,6 @@ impl MeshCapture {
         match self {
             Self::HostsFile => "HostsFile",
             Self::Transparent => "Transparent",
-            Self::Redirect => "Redirect",
-            Self::Filtered => "Filtered",
         }
     }
 
@@ -63,12 +59,9 @@ impl FromStr for MeshCapture {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let mut modes = [Self::HostsFile, Self::Transparent, Self::Redirect, Self::Filtered].into_iter();
+        let mut modes = [Self::HostsFile, Self::Transparent].into_iter();
         modes.find(|mode| mode.as_str().eq_ignore_ascii_case(text)).ok_or_else(|| {
-            ValueError::new(
-                format!("{text:?} is not a capture mode"),
-                "use HostsFile, Transparent, Redirect or Filtered",
-            )
+            ValueError::new(format!("{text:?} is not a capture mode"), "use HostsFile or Transparent")
         })
     }
 }

@@ -5,19 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::MeshCapture;
-use crate::{
-    diagnosis::{LATENCY_BOUNDS_MICROS, OutcomeCounts},
-    settings::MeshMode,
-};
+use crate::{diagnosis::OutcomeCounts, settings::MeshMode};
 
 /// The admin path of the report. A sidecar that is not in a mesh responds with 404.
 pub const MESH_PATH: &str = "/mesh";
-
-/// The buckets of [`EdgeStats::latency`]. Each bound is also one of [`LATENCY_BOUNDS_MICROS`].
-pub const COARSE_LATENCY_BOUNDS_MICROS: [u64; 14] = [
-    500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
-    10_000_000, 60_000_000,
-];
 
 /// One sidecar's view of the mesh.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -107,11 +98,10 @@ pub enum EdgeTransport {
 pub struct EdgeStats {
     /// Completed requests, or attempted connections for TCP.
     pub requests: u64,
-    /// The [`OutcomeCounts::failures`] among `requests`. Older sidecars leave out abandoned calls.
+    /// The [`OutcomeCounts::failures`] among `requests`.
     pub failures: u64,
-    /// How the `requests` ended. `None` for an older sidecar.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub outcomes: Option<OutcomeCounts>,
+    /// How the `requests` ended.
+    pub outcomes: OutcomeCounts,
     /// Calls that `allow` does not admit. They were rejected in Strict mode and served in Permissive mode. Both
     /// are included in `requests`, but the caller knows only of the rejected ones.
     pub denied: u64,
@@ -119,28 +109,12 @@ pub struct EdgeStats {
     pub encrypted: u64,
     /// For `Bypassed`, the highest number that a sample found.
     pub open_connections: u64,
-    /// Requests per bucket of [`LATENCY_BOUNDS_MICROS`], not cumulative. Empty for TCP and for an older sidecar.
+    /// Requests per bucket of [`crate::diagnosis::LATENCY_BOUNDS_MICROS`], not cumulative. Empty for TCP.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fine_latency: Vec<u64>,
-    /// Latency counts per bucket of [`COARSE_LATENCY_BOUNDS_MICROS`], which older releases read and write.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub latency: Vec<u64>,
     /// Failures by gRPC method, such as `/shop.Cart/Add`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub failed_methods: BTreeMap<String, u64>,
-}
-
-impl EdgeStats {
-    /// Derives `latency` from `fine_latency`.
-    pub fn fill_coarse_latency(&mut self) {
-        self.latency.clear();
-        let bounds = LATENCY_BOUNDS_MICROS.into_iter().chain([u64::MAX]);
-        for (bound, count) in bounds.zip(&self.fine_latency) {
-            let bucket = COARSE_LATENCY_BOUNDS_MICROS.partition_point(|coarse| *coarse < bound);
-            self.latency.resize(bucket + 1, 0);
-            self.latency[bucket] += count;
-        }
-    }
 }
 
 impl EdgeTransport {

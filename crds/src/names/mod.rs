@@ -147,8 +147,6 @@ pub mod annotations {
     pub const EXPORT_TO: &str = "sidecar.io/export-to";
     /// On a ServiceAccount: `"true"` tells `check` that it has an EKS Pod Identity association.
     pub const POD_IDENTITY: &str = "sidecar.io/pod-identity";
-    /// On a policy: the sidecar images that are as new as the operator, separated by commas.
-    pub const CURRENT_IMAGES: &str = "sidecar.io/current-images";
 
     /// On an object generated for several policies that share one sidecar: the policy names, joined by `+`.
     pub const POLICIES: &str = "sidecar.io/policies";
@@ -239,14 +237,21 @@ pub fn relative_file_source_path(kind: &str, object: &str, key: &str) -> String 
 /// ConfigMap key and mounted file name of the identity CA bundle.
 pub const IDENTITY_BUNDLE: &str = "identity-ca.pem";
 
-/// Returns the ConfigMap key and mounted file name for a configuration version.
-pub fn config_key(version: u32) -> String {
-    format!("sidecar.v{version}.yaml")
+/// ConfigMap key and mounted file name of the configuration.
+pub const CONFIG_KEY: &str = "sidecar.v8.yaml";
+
+/// The version in [`CONFIG_KEY`]. A configuration of a lower version is a valid one of this version.
+pub const CONFIG_VERSION: u32 = 8;
+
+/// Returns the version in a key such as [`CONFIG_KEY`], or `None` if this release does not read that key.
+pub fn config_version(key: &str) -> Option<u32> {
+    let version = key.strip_prefix("sidecar.v")?.strip_suffix(".yaml")?.parse().ok()?;
+    (version <= CONFIG_VERSION).then_some(version)
 }
 
-/// Parses the version from a key produced by [`config_key`].
-pub fn config_version(key: &str) -> Option<u32> {
-    key.strip_prefix("sidecar.v")?.strip_suffix(".yaml")?.parse().ok()
+/// Returns the key of the complete configuration. A stored ConfigMap or directory may have several versions.
+pub fn newest_config_key<'a>(keys: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    keys.into_iter().filter_map(|key| Some((config_version(key)?, key))).max().map(|(_, key)| key)
 }
 
 #[cfg(test)]
@@ -254,8 +259,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn config_key_round_trips_version() {
-        assert_eq!(config_version(&config_key(7)), Some(7));
-        assert_eq!(config_version("sidecar.yaml"), None);
+    fn picks_newest_supported_version() {
+        assert_eq!(config_version(CONFIG_KEY), Some(CONFIG_VERSION));
+        for (keys, newest) in [
+            (vec!["sidecar.v1.yaml", "sidecar.v8.yaml", "sidecar.v9.yaml"], Some("sidecar.v8.yaml")),
+            (vec!["sidecar.v0.yaml", "sidecar.v1.yaml"], Some("sidecar.v1.yaml")),
+            (vec!["sidecar.v9.yaml", "sidecar.yaml", "..data"], None),
+            (vec![], None),
+        ] {
+            assert_eq!(newest_config_key(keys), newest);
+        }
     }
 }

@@ -12,10 +12,10 @@ use crate::settings::{
     BackendSettings, HttpListener, L4Site, SettingsTypes, Site, TcpListener, TcpRoute, UdpListener,
 };
 
-pub(super) const NAME_PATTERN: &str = "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$";
+pub(super) const NAME_PATTERN: &str = "^[a-z0-9]+(-+[a-z0-9]+)*$";
 
 /// Matches a bindable IP address. For IPv6, only the wildcard and loopback addresses are allowed.
-const IP_PATTERN: &str = r"(22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1";
+const IP_PATTERN: &str = r"(22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9])){3}|0\.0\.0\.0|::|::1";
 
 /// Marker for settings in a policy: certificates, keys and passwords are Secret references, and backends may
 /// be Service references.

@@ -214,7 +214,7 @@ pub struct ProbeTimings {
 ]))]
 pub struct VolumeMount {
     /// Name of the volume in the pod.
-    #[schemars(length(min = 1, max = 63), regex(pattern = "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
+    #[schemars(length(min = 1, max = 63), regex(pattern = "^[a-z0-9]+(-+[a-z0-9]+)*$"))]
     pub name: String,
 
     /// Mount path in the sidecar. The application may use a different path.

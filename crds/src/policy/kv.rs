@@ -9,8 +9,7 @@ use super::injection::MOUNT_PATH_PATTERN;
 use crate::settings::KvSettings;
 
 /// Matches the name of a store or cache, which is like that of a policy.
-pub(super) const DATA_NAME_PATTERN: &str =
-    r"^(cluster/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$";
+pub(super) const DATA_NAME_PATTERN: &str = r"^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$";
 
 /// An in-memory key-value store in each sidecar, with an HTTP API for the application.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -12,7 +12,7 @@ use crate::{
 const MAX_NAMESPACES: u32 = 32;
 const MAX_EXCLUDED_SERVICES: u32 = 256;
 /// `NAME` or `NAMESPACE/NAME`.
-const SERVICE_PATTERN: &str = "^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?$";
+const SERVICE_PATTERN: &str = "^([a-z0-9]+(-+[a-z0-9]+)*/)?[a-z0-9]+(-+[a-z0-9]+)*$";
 
 /// Selects the Services of a mesh, and who may call its pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

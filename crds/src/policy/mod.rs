@@ -418,18 +418,4 @@ impl SidecarPolicySpec {
             .zip(crate::names::CACHE_GROUP_PORT..)
             .map(|((name, group), default)| (name, group, group.port.unwrap_or(default)))
     }
-
-    /// Returns `true` if the policy's pods need an identity certificate. Sidecars from older releases cannot
-    /// obtain one.
-    pub fn needs_identity(&self) -> bool {
-        let listeners = self.http.iter().map(|http| http.tls.as_ref());
-        let listeners = listeners.chain(self.tcp.iter().map(|tcp| tcp.tls.as_ref().map(|tls| &tls.settings)));
-        let sites = self.http.iter().flat_map(|http| &http.sites).map(|site| site.tls.as_ref());
-        let sites = sites.chain(self.tcp.iter().map(|tcp| tcp.backend_tls.as_ref().map(|tls| &tls.settings)));
-        self.kv.is_some()
-            || self.mesh.is_some()
-            || self.cache_groups().next().is_some()
-            || listeners.flatten().any(|tls| tls.settings.identity.is_some())
-            || sites.flatten().any(|tls| tls.identity.is_some())
-    }
 }

@@ -4,8 +4,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(super) const SECRET_NAME_PATTERN: &str =
-    r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$";
+pub(super) const SECRET_NAME_PATTERN: &str = r"^[a-z0-9]+((-+|\.)[a-z0-9]+)*$";
 pub(super) const SECRET_KEY_NAME_PATTERN: &str = "^[-_A-Za-z0-9][-._A-Za-z0-9]*$";
 
 /// A Secret in the policy's namespace. Pods do not start until it exists, unless it is a cache's

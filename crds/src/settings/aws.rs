@@ -9,7 +9,7 @@ use super::{HOST_PATTERN, is_default};
 use crate::units::{Duration, HttpUrl};
 
 /// Matches AWS region and service names.
-pub const AWS_NAME_PATTERN: &str = "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$";
+pub const AWS_NAME_PATTERN: &str = "^[a-z0-9]+(-+[a-z0-9]+)*$";
 pub const ROLE_ARN_PATTERN: &str = "^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:[0-9]*:role/[-A-Za-z0-9+=,.@_/]+$";
 
 // `K` is the source of the credentials.

@@ -19,7 +19,7 @@ pub const MAX_RATE_LIMIT_PERIOD: Duration = Duration::from_secs(24 * 3600);
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [
     json!({
-        "rule": "self.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')",
+        "rule": "self.name.matches('^[a-z0-9]+(-+[a-z0-9]+)*$')",
         "message": "name must consist of lower-case letters, digits and dashes",
         "refusedIf": "`name` has characters other than lower-case letters, digits and dashes",
     }),

@@ -19,8 +19,7 @@ pub const MAX_ITEMS_PER_MESH_RULE: u32 = 64;
 /// Maximum length of `requests`. The API server multiplies the cost of their validation by this.
 const MAX_REQUESTS_PER_MESH_RULE: u32 = 32;
 /// The name of a ServiceAccount or `*`, optionally after `NAMESPACE/`.
-pub const ACCOUNT_NAME_PATTERN: &str =
-    r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$";
+pub const ACCOUNT_NAME_PATTERN: &str = r"^([a-z0-9]+(-+[a-z0-9]+)*/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$";
 pub const PORT_NAME_PATTERN: &str = "^[-a-z0-9]*[a-z][-a-z0-9]*$";
 pub const GRPC_NAME_PATTERN: &str = "^[A-Za-z_][A-Za-z0-9_.]*$";
 const ANY_ACCOUNT: &str = "*";
@@ -89,7 +88,7 @@ pub struct MeshAllowRule {
     pub to: Vec<String>,
 
     /// The callers. An empty list admits nobody.
-    // Older sidecars need the empty list, but a default in the schema would hide a missing field.
+    // A policy must have the empty list, and a default in the schema would hide a missing field.
     #[serde(default)]
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]

@@ -120,8 +120,8 @@ pub(crate) fn loopback() -> ListenAddress {
     ListenAddress::LOOPBACK
 }
 
-/// Returns `true` if `value` is the default. Default values are not serialized, so that older sidecars do not
-/// report new fields as unknown.
+/// Returns `true` if `value` is the default. Default values are not serialized, so that a new field affects
+/// a sidecar that does not know it only where a policy sets it.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

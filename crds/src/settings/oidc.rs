@@ -276,17 +276,6 @@ impl<C, T> OidcSettings<C, T> {
         self.path_prefix.as_deref().unwrap_or(DEFAULT_PATH_PREFIX)
     }
 
-    /// Returns `true` if a field is set that sidecars before configuration version 5 would ignore.
-    pub(crate) fn uses_version_5_fields(&self) -> bool {
-        !is_default(&self.endpoints)
-            || !self.authorization_parameters.is_empty()
-            || self.path_prefix.is_some()
-            || self.groups_claim.is_some()
-            || self.email_claim.is_some()
-            || self.bearer_tokens.is_some()
-            || !self.api_routes.is_empty()
-    }
-
     /// Returns the space-separated `scope` parameter.
     pub fn scope(&self) -> String {
         if self.scopes.is_empty() { DEFAULT_SCOPES.join(" ") } else { self.scopes.join(" ") }

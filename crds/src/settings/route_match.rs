@@ -124,8 +124,7 @@ pub enum HttpMethod {
 }
 
 impl RouteMatch {
-    /// Replaces `grpc_method` with a regular expression for the path, which older sidecars understand. The
-    /// match then takes precedence over all path prefixes.
+    /// Replaces `grpc_method` with a regular expression for the path that matches the same calls.
     pub fn convert_grpc_method_to_path(&mut self) {
         let Some(method) = self.grpc_method.take() else { return };
         let service = match self.path.kind {

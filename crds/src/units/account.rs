@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use super::ValueError;
 use crate::schema;
 
-const PATTERN: &str = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$";
+const PATTERN: &str = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*)$";
 const MAX_NAMESPACE_LEN: usize = 63;
 /// Maximum length of `NAMESPACE/NAME`: 63 characters for the namespace, one for the slash and 253 for the
 /// name.

@@ -5,7 +5,8 @@ use std::{fmt, str::FromStr};
 use super::{AccountPattern, ValueError, account::MAX_ACCOUNT_PATTERN_LEN};
 use crate::schema;
 
-const PATTERN: &str = r"^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$";
+const PATTERN: &str =
+    r"^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*))$";
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum CallerPattern {

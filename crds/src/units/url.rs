@@ -6,7 +6,7 @@ use serde::{Serialize, Serializer};
 
 use super::{
     ValueError, host,
-    patterns::{IPV4, IPV6, IPV6_PREFIX_OF_EMBEDDED_IPV4, LABEL, PORT},
+    patterns::{IPV4, LABEL, PORT, ipv6},
 };
 use crate::schema;
 
@@ -142,7 +142,8 @@ unit_schema!(
     HttpUrl,
     schema::string_schema(
         &format!(
-            r"^https?://({LABEL}(\.{LABEL})*\.?|\[({IPV6}|({IPV6_PREFIX_OF_EMBEDDED_IPV4}){IPV4})\])(:({PORT}))?(/[!$-;=?-\[\]^_a-z~]*)?$"
+            r"^https?://({LABEL}(\.{LABEL})*\.?|\[({})\])(:({PORT}))?(/[!$-;=?-\[\]^_a-z~]*)?$",
+            ipv6(&format!("|{IPV4}"))
         ),
         2048,
         "A URL such as https://login.example.com/keys, without userinfo or fragment.",

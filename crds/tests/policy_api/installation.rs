@@ -44,7 +44,7 @@ fn assert_preserved(full: &Value, installed: &Value, path: &str) {
                         let pattern = Regex::new(full["pattern"].as_str().unwrap_or_default());
                         assert!(member == 1 && pattern.is_ok_and(|pattern| !pattern.is_match("")), "{path}");
                     }
-                    ("pattern", None) => assert_eq!(*member, installed["anyOf"][1]["pattern"], "{path}"),
+                    ("pattern", None) => assert_preserved(member, &installed["anyOf"][1]["pattern"], &path),
                     _ => assert_preserved(member, &installed[name], &path),
                 }
             }
@@ -57,11 +57,27 @@ fn assert_preserved(full: &Value, installed: &Value, path: &str) {
         Value::String(_) if path.ends_with("/description") => {
             assert!(!installed.as_str().is_some_and(|text| text.contains('\n')), "{path} has a line break");
         }
+        Value::String(pattern) if path.ends_with("/pattern") => {
+            assert_eq!(parse_as_go(pattern), parse_as_go(installed.as_str().unwrap_or_default()), "{path}");
+        }
+        Value::String(rule) if path.ends_with("/rule") => {
+            assert_eq!(
+                rule.replace(' ', ""),
+                installed.as_str().unwrap_or_default().replace(' ', ""),
+                "{path}"
+            );
+        }
+        Value::Number(number) => assert_eq!(number.as_f64(), installed.as_f64(), "{path}"),
         _ => assert_eq!(full, installed, "{path}"),
     }
 }
 
-/// Descriptions give way as the schema grows. This test fails before the most useful ones do.
+/// Returns the pattern's normal form, with ASCII classes.
+fn parse_as_go(pattern: &str) -> regex_syntax::hir::Hir {
+    let parsed = regex_syntax::ParserBuilder::new().unicode(false).utf8(false).build().parse(pattern);
+    parsed.unwrap_or_else(|error| panic!("{error}"))
+}
+
 #[tokio::test]
 async fn explain_describes_listeners_and_their_sections() -> Result<()> {
     for (path, phrase) in [

@@ -114,7 +114,7 @@ pub fn run_python(script: &Path, arguments: &[&str]) -> Result<Output> {
     Ok(command.output()?)
 }
 
-/// Returns the Python interpreter that has the packages of `e2e/tests/requirements.txt` installed.
+/// Returns the Python interpreter that has the packages of `e2e/requirements.txt` installed.
 pub fn python_interpreter() -> Result<&'static Path> {
     static PYTHON: OnceLock<Result<PathBuf>> = OnceLock::new();
     match PYTHON.get_or_init(|| tool_path_from_script("hack/tool", &["python-clients"])) {

@@ -3,8 +3,6 @@
 //! A digest covers only the fields that the controller owns. Edits to those fields are reverted, while labels
 //! or keys added by other field managers are left alone.
 
-use std::collections::BTreeMap;
-
 use crds::{
     names::{self, KV_PEERS_PORT, KV_PEERS_PORT_NAME, annotations, labels},
     policy::SidecarPolicy,
@@ -35,12 +33,12 @@ pub(super) enum DesiredObject {
 }
 
 impl DesiredObject {
-    /// Builds the ConfigMap, with one key per configuration schema version. If several policies are merged,
-    /// `provenance` records which policy each setting came from.
+    /// Builds the ConfigMap. If several policies are merged, `provenance` records which policy each setting came
+    /// from.
     pub(super) fn config_map(
         key: &ObjectKey,
         policy: &ObjectKey,
-        versions: BTreeMap<String, String>,
+        config: String,
         provenance: Option<&ConfigProvenance>,
     ) -> Self {
         let mut metadata = managed_metadata(key, policy);
@@ -50,7 +48,8 @@ impl DesiredObject {
                 .get_or_insert_default()
                 .insert(annotations::SOURCE_POLICIES.to_owned(), text);
         }
-        Self::ConfigMap(Box::new(ConfigMap { metadata, data: Some(versions), ..ConfigMap::default() }))
+        let data = Some([(names::CONFIG_KEY.to_owned(), config)].into());
+        Self::ConfigMap(Box::new(ConfigMap { metadata, data, ..ConfigMap::default() }))
     }
 
     /// Records the selection of a mesh's Services on a ConfigMap.
@@ -185,16 +184,14 @@ fn managed_metadata(key: &ObjectKey, policy: &ObjectKey) -> ObjectMeta {
 
 #[cfg(test)]
 mod tests {
-    use crds::config::{BASE_CONFIG_VERSION, NEWEST_CONFIG_VERSION};
-
     use super::*;
 
     #[test]
     fn config_map_digest_ignores_unowned_fields() {
         let key = ObjectKey::new("ns", "sidecar-data");
         let policy = ObjectKey::new("ns", "data");
-        let versions = [(names::config_key(BASE_CONFIG_VERSION), "http: []".to_owned())].into();
-        let DesiredObject::ConfigMap(ours) = DesiredObject::config_map(&key, &policy, versions, None) else {
+        let config = "http: []".to_owned();
+        let DesiredObject::ConfigMap(ours) = DesiredObject::config_map(&key, &policy, config, None) else {
             panic!("not a ConfigMap")
         };
         let mut other = (*ours).clone();
@@ -203,9 +200,9 @@ mod tests {
         other.data.as_mut().unwrap().insert("theirs".to_owned(), "x".to_owned());
         assert_eq!(config_map_digest(&ours), config_map_digest(&other));
 
-        for version in [BASE_CONFIG_VERSION, NEWEST_CONFIG_VERSION] {
+        for key in ["sidecar.v1.yaml", names::CONFIG_KEY] {
             let mut edited = other.clone();
-            edited.data.as_mut().unwrap().insert(names::config_key(version), "broken".to_owned());
+            edited.data.as_mut().unwrap().insert(key.to_owned(), "broken".to_owned());
             assert_ne!(config_map_digest(&ours), config_map_digest(&edited));
         }
         let mut moved = (*ours).clone();

@@ -340,7 +340,7 @@ mod tests {
         testing::add_pod(&index, "ns", "else", &[("sidecar.io/policy", "other")]);
         testing::add_pod(&index, "other", "bare", &[]);
 
-        let desired = DesiredConfig::new(1, [&"first".to_owned()]);
+        let desired = DesiredConfig::new(1, "first");
         let count_for =
             |desired: Option<&DesiredConfig>| count_pods(&info.key, policy, &index, &settings, desired);
         let unpolled =
@@ -360,7 +360,7 @@ mod tests {
         assert_eq!(count_with_state(ConfigSyncState::Current), PodCounts { unknown: 0, ..unpolled });
         assert_eq!(count_for(None), behind, "no sidecar can run an invalid configuration");
 
-        let next = DesiredConfig::new(2, [&"second".to_owned()]);
+        let next = DesiredConfig::new(2, "second");
         assert_eq!(count_for(Some(&next)), unpolled, "a report applies to one configuration only");
     }
 

@@ -154,7 +154,7 @@ mod tests {
         states: &[(&str, ConfigSyncState)],
         settled: bool,
     ) -> (ConditionStatus, &'static str, String) {
-        let desired = DesiredConfig::new(1, [&"new".to_owned()]);
+        let desired = DesiredConfig::new(1, "new");
         let reports = SidecarReports::from_states(desired.clone(), states, settled);
         let update = programmed_condition(states.len(), Some(&reports), &desired);
         (update.status, update.reason, update.message)
@@ -205,8 +205,8 @@ mod tests {
 
     #[test]
     fn ignores_reports_for_old_configuration() {
-        let old = DesiredConfig::new(1, [&"old".to_owned()]);
-        let new = DesiredConfig::new(2, [&"new".to_owned()]);
+        let old = DesiredConfig::new(1, "old");
+        let new = DesiredConfig::new(2, "new");
         let reports = SidecarReports::from_states(old, &[("a", ConfigSyncState::Current)], true);
         assert_eq!(programmed_condition(1, Some(&reports), &new).status, ConditionStatus::Unknown);
         assert_eq!(programmed_condition(1, None, &new).status, ConditionStatus::Unknown);

@@ -104,7 +104,7 @@ mod tests {
             uid: "u".to_owned(),
             digest: Default::default(),
             identity_bundle_digest: None,
-            config_hashes: Default::default(),
+            config_hash: None,
             mesh: None,
             store: None,
         };

@@ -153,7 +153,6 @@ impl StatusPage {
             }
             h2 { "Policies" }
             (render_policy_table(&rows))
-            (self.graph.render())
             h2 { "Certificates" }
             div .table #certificates { table { tbody { @for (row, _) in &certificates { (row) } } } }
             (render_remedies(&rows, certificate_expiring))

@@ -22,7 +22,7 @@ use serde_json::json;
 use super::support::*;
 
 fn config_yaml(config_map: &ConfigMap) -> &str {
-    config_map.data.as_ref().and_then(|data| data.get("sidecar.v1.yaml")).map_or("", String::as_str)
+    config_map.data.as_ref().and_then(|data| data.get("sidecar.v8.yaml")).map_or("", String::as_str)
 }
 
 #[tokio::test]
@@ -174,8 +174,8 @@ async fn reconcile_reverts_and_reports_manual_edits() -> anyhow::Result<()> {
 
     let labels = json!({"team": "data", "app.kubernetes.io/managed-by": null});
     let edits = [
-        json!({"data": {"sidecar.v1.yaml": "broken", "theirs": "kept"}}),
-        json!({"data": {"sidecar.v1.yaml": null}}),
+        json!({"data": {"sidecar.v8.yaml": "broken", "theirs": "kept"}}),
+        json!({"data": {"sidecar.v8.yaml": null}}),
         json!({"metadata": {"labels": labels}}),
     ];
     for edit in edits {

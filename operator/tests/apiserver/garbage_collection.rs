@@ -67,7 +67,7 @@ async fn store_outlives_each_policy_that_names_it() -> anyhow::Result<()> {
         wait_for_condition(&client, &ns, name, "Ready", ("True", "Applied")).await?;
         let name = format!("sidecar-{name}");
         let map: ConfigMap = wait_for_object(&client, &ns, &name, "written", |_| true).await?;
-        let text = &map.data.unwrap_or_default()["sidecar.v1.yaml"];
+        let text = &map.data.unwrap_or_default()["sidecar.v8.yaml"];
         anyhow::Ok(parse_config(text).context("invalid configuration")?.kv)
     };
     let create_member = async |policy: &str| {

@@ -162,17 +162,17 @@ async fn replicas_issue_only_to_injected_pods() -> anyhow::Result<()> {
     let has_both = |map: &ConfigMap| {
         map.data
             .as_ref()
-            .is_some_and(|data| data.get(CA_BUNDLE_KEY) == Some(&ca) && data.contains_key("sidecar.v1.yaml"))
+            .is_some_and(|data| data.get(CA_BUNDLE_KEY) == Some(&ca) && data.contains_key("sidecar.v8.yaml"))
     };
     let map = wait_for_object::<ConfigMap>(&admin, &ns, "sidecar-front", "with the CA", has_both).await?;
     let version = map.metadata.resource_version;
 
     // Each key's field manager reverts a manual edit of that key and writes nothing else.
     let maps = Api::<ConfigMap>::namespaced(admin.clone(), &ns);
-    let edit = json!({"data": {CA_BUNDLE_KEY: "nobody", "sidecar.v1.yaml": "nothing"}});
+    let edit = json!({"data": {CA_BUNDLE_KEY: "nobody", "sidecar.v8.yaml": "nothing"}});
     maps.patch("sidecar-front", &Default::default(), &kube::api::Patch::Merge(edit)).await?;
     let repaired = wait_for_object::<ConfigMap>(&admin, &ns, "sidecar-front", "repaired", |map| {
-        has_both(map) && map.data.as_ref().is_some_and(|data| data["sidecar.v1.yaml"] != "nothing")
+        has_both(map) && map.data.as_ref().is_some_and(|data| data["sidecar.v8.yaml"] != "nothing")
     })
     .await?;
     assert_ne!(repaired.metadata.resource_version, version);
@@ -184,7 +184,7 @@ async fn replicas_issue_only_to_injected_pods() -> anyhow::Result<()> {
         })
     };
     assert!(
-        owns("sidecar-operator-identity", CA_BUNDLE_KEY) && !owns("sidecar-operator-identity", "sidecar.v1")
+        owns("sidecar-operator-identity", CA_BUNDLE_KEY) && !owns("sidecar-operator-identity", "sidecar.v8")
     );
     assert!(!owns("sidecar-operator", CA_BUNDLE_KEY));
     Ok(())

@@ -88,18 +88,17 @@ impl<'a> Fixture<'a> {
         Ok(wait_for_condition(&self.client, &self.ns, policy, condition, expected).await?.message)
     }
 
-    /// Waits until versions 5 and 6 of the policy `mesh` have these meshes. Null stands for a missing version.
-    async fn wait_for_versions(&self, expected: [&Value; 2]) -> Result<()> {
+    /// Waits until the policy `mesh` has one configuration, with this mesh.
+    async fn wait_for_mesh(&self, expected: &Value) -> Result<()> {
         let api = Api::<ConfigMap>::namespaced(self.client.clone(), &self.ns);
-        eventually(WAIT_TIMEOUT, "both versions are written", async || {
-            let data = api.get("sidecar-mesh").await?.data.unwrap_or_default();
-            for (version, expected) in (5..).zip(expected) {
-                let text = data.get(&names::config_key(version)).map_or("{}", String::as_str);
-                ensure!(
-                    serde_yaml::from_str::<Value>(text)?["mesh"] == *expected,
-                    "version {version}: {text}"
-                );
-            }
+        eventually(WAIT_TIMEOUT, "the configuration is written", async || {
+            let mut data = api.get("sidecar-mesh").await?.data.unwrap_or_default();
+            data.retain(|key, _| names::config_version(key).is_some());
+            ensure!(Vec::from_iter(data.keys()) == [names::CONFIG_KEY], "{data:?}");
+            ensure!(
+                serde_yaml::from_str::<Value>(&data[names::CONFIG_KEY])?["mesh"] == *expected,
+                "{data:?}"
+            );
             Ok(Some(()))
         })
         .await
@@ -289,7 +288,7 @@ async fn restarted_and_downgraded_operator_revokes() -> Result<()> {
         &json!([{"op": "add", "path": path, "value": "newer"}]),
     )?;
     let newer = text.replace("drainTimeout: 30s", "drainTimeout: newer");
-    fixture.edit_config_map(json!({"data": {"sidecar.v5.yaml": newer, "sidecar.v9.yaml": newer}}))?;
+    fixture.edit_config_map(json!({"data": {names::CONFIG_KEY: newer}}))?;
     for (policy, caller) in [("team", "job"), ("mesh", "web")] {
         eventually(WAIT_TIMEOUT, "the new schema is served", async || {
             fixture.edit(policy, json!({"injection": {"logLevel": "newer"}})).map(Some)
@@ -375,18 +374,18 @@ async fn added_store_and_files_outlive_either_policy() -> Result<()> {
 }
 
 #[tokio::test]
-async fn version_6_is_written_only_while_needed() -> Result<()> {
+async fn default_deny_is_written_even_if_policy_is_invalid() -> Result<()> {
     let fixture = Fixture::new().await?;
     let strict = |from: &[&str]| json!({"mode": "Strict", "allow": [{"to": ["*"], "from": from}]});
     let deny = json!({"mesh": {"default": "Deny", "allow": null}});
-    let denied = [&strict(&[]), &json!({"mode": "Strict", "default": "Deny"})];
+    let denied = &json!({"mode": "Strict", "default": "Deny"});
     fixture.edit("mesh", deny.clone())?;
-    fixture.wait_for_versions(denied).await?;
+    fixture.wait_for_mesh(denied).await?;
     fixture.edit("mesh", json!({"mesh": {"default": "Allow", "allow": [{"to": ["*"], "from": ["./*"]}]}}))?;
-    fixture.wait_for_versions([&strict(&[&format!("{}/*", fixture.ns)]), &Value::Null]).await?;
+    fixture.wait_for_mesh(&strict(&[&format!("{}/*", fixture.ns)])).await?;
     fixture.add_invalid_template("mesh").await?;
     fixture.edit("mesh", deny)?;
-    fixture.wait_for_versions(denied).await
+    fixture.wait_for_mesh(denied).await
 }
 
 #[tokio::test]

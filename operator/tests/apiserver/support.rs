@@ -105,7 +105,7 @@ fn start_replica(client: Client, name: &str) {
 /// Installs the Gateway API CRDs. Call this before the replicas start, because they only check for them once
 /// a minute.
 fn install_gateway_api(server: &ApiServer) -> anyhow::Result<()> {
-    let crds = testkit::tool_path_from_script("e2e/conformance/crds", &[])?;
+    let crds = testkit::tool_path_from_script("e2e/suites/conformance/crds", &[])?;
     let applied = server.kubectl().args(["apply", "--server-side", "-k"]).arg(crds).output()?;
     anyhow::ensure!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
     // The API server takes a moment to serve a new kind.

@@ -44,7 +44,7 @@ pub(super) struct LockedHostState {
     /// The host's stored certificate, or `None` if it is missing or unusable.
     pub(super) certificate: Option<IssuedCertificate>,
     pub(super) history: OrderHistory,
-    pub(super) lock: [File; 2],
+    pub(super) lock: File,
 }
 
 impl AcmeStorage {
@@ -60,7 +60,7 @@ impl AcmeStorage {
     pub(super) async fn lock_and_load(&self) -> Result<Option<LockedHostState>, AcmeError> {
         let storage = self.clone();
         let open = move || {
-            let lock = storage.try_lock_host()?;
+            let lock = try_lock(&storage.certificate_path.with_extension("lock"))?;
             Ok(lock.map(|lock| LockedHostState {
                 certificate: storage.load_certificate(),
                 history: load_json(&storage.history_file()).unwrap_or_default(),
@@ -72,21 +72,11 @@ impl AcmeStorage {
         spawn_blocking(open).await.unwrap_or(Ok(None))
     }
 
-    /// Takes an exclusive lock on the host, and a shared lock on the directory. The latter excludes older
-    /// sidecars, which lock the whole directory.
-    fn try_lock_host(&self) -> Result<Option<[File; 2]>, AcmeError> {
-        let Some(directory) = try_lock(&self.directory.join("lock"), File::try_lock_shared)? else {
-            return Ok(None);
-        };
-        let host = try_lock(&self.certificate_path.with_extension("lock"), File::try_lock)?;
-        Ok(host.map(|host| [directory, host]))
-    }
-
     /// Waits for an exclusive lock on the account at a CA. The caller's order timeout limits the wait.
     pub(super) async fn lock_account(&self, directory: &HttpUrl) -> Result<File, AcmeError> {
         let path = self.account_file(directory).with_extension("lock");
         loop {
-            match try_lock(&path, File::try_lock)? {
+            match try_lock(&path)? {
                 Some(lock) => return Ok(lock),
                 None => sleep(ACCOUNT_LOCK_POLL_INTERVAL).await,
             }
@@ -159,11 +149,11 @@ impl AcmeStorage {
 }
 
 /// Opens a lock file and applies `lock` to it. Returns `None` if the lock is held elsewhere.
-fn try_lock(path: &Path, lock: fn(&File) -> Result<(), TryLockError>) -> Result<Option<File>, AcmeError> {
+fn try_lock(path: &Path) -> Result<Option<File>, AcmeError> {
     let locked = path.parent().map_or(Ok(()), make_directory).and_then(|()| {
-        // On NFS, a shared lock needs read access and an exclusive lock needs write access.
-        let file = OpenOptions::new().create(true).read(true).append(true).mode(FILE_MODE).open(path)?;
-        match lock(&file) {
+        // On NFS, an exclusive lock needs write access.
+        let file = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path)?;
+        match file.try_lock() {
             Ok(()) => Ok(Some(file)),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
@@ -257,23 +247,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn older_sidecars_take_turns_with_newer() {
-        let directory = tempfile::tempdir().unwrap();
-        let storage = storage(directory.path());
-        let lock_directory = || try_lock(&directory.path().join("lock"), File::try_lock).unwrap();
-        let held = lock_directory();
-        assert!(held.is_some() && storage.lock_and_load().await.unwrap().is_none());
-        drop(held);
-        let held = storage.lock_and_load().await.unwrap();
-        assert!(held.is_some() && lock_directory().is_none());
-    }
-
-    #[tokio::test]
     async fn directory_creation_error_includes_remedy() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let error = storage(&file.path().join("state")).lock_and_load().await.err().unwrap().to_string();
         assert!(
-            error.contains("state/lock cannot be used (") && error.contains("use a different stateDirectory"),
+            error.contains("a.test.lock cannot be used (")
+                && error.contains("use a different stateDirectory"),
             "{error}"
         );
     }

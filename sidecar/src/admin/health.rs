@@ -96,7 +96,7 @@ impl SidecarHealth {
             missing_config: watch::Sender::default(),
             config_status: watch::Sender::new(SidecarStatus {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
-                config_version: Some(crds::config::NEWEST_CONFIG_VERSION),
+                config_version: Some(crds::names::CONFIG_VERSION),
                 ..SidecarStatus::default()
             }),
             created_at: Instant::now(),
@@ -170,7 +170,7 @@ impl SidecarHealth {
             SidecarProblem { severity: Severity::Warning, ..problem }
         }));
         SidecarStatus {
-            problems: Some(rank_and_truncate(problems)),
+            problems: rank_and_truncate(problems),
             remarks,
             starting,
             ..self.config_status.borrow().clone()
@@ -287,7 +287,7 @@ mod tests {
         let health = SidecarHealth::new();
         health.set_problems(problems);
         let status = health.config_status();
-        let problems = status.problems.unwrap();
+        let problems = status.problems;
         let codes: Vec<_> = problems.iter().map(|problem| problem.code).collect();
         assert_eq!(codes[..4], [Code::ServerErrors, Code::StoreFull, Code::NoBackends, Code::BackendsDown]);
         assert_eq!(

@@ -341,7 +341,7 @@ mod tests {
         let status: serde_json::Value = serde_json::from_str(&body(response).await).unwrap();
         let expected = serde_json::json!({
             "version": env!("CARGO_PKG_VERSION"), "generation": 7, "hash": "0a",
-            "configVersion": crds::config::NEWEST_CONFIG_VERSION,
+            "configVersion": crds::names::CONFIG_VERSION,
             "refused": [{"hash": "0b", "problems": ["port 80 is taken"]}],
             "problems": [{
                 "code": "FileOutdated", "severity": "error", "subject": "file a", "message": "file a is missing",

@@ -33,7 +33,7 @@ use anyhow::Context;
 pub(crate) use balance::fuzzing;
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 use clap_complete::Shell;
-use crds::config::NEWEST_CONFIG_VERSION;
+use crds::names::CONFIG_VERSION;
 use sidecar_auth::oauth2_proxy;
 use sidecar_core::{config::on_new_thread, flags::duration, telemetry::log};
 use sidecar_net::wildcard_address;
@@ -42,9 +42,8 @@ use terminal_output::{stderr, stdout};
 use self::help::HelpLayout;
 use crate::{redirect, runtime};
 
-static VERSION: LazyLock<String> = LazyLock::new(|| {
-    format!("{} (configuration version {NEWEST_CONFIG_VERSION})", env!("CARGO_PKG_VERSION"))
-});
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (configuration version {CONFIG_VERSION})", env!("CARGO_PKG_VERSION")));
 
 /// Local load balancer for HTTP, TCP and UDP, with a key-value store and an S3 cache.
 #[derive(Debug, Parser)]

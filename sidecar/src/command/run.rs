@@ -73,7 +73,7 @@ pub(super) struct RunArgs {
     node: Option<String>,
 
     /// Join a mesh: accept tunnels, and use the `mesh` section of the configuration. The value tells how the
-    /// application's traffic arrives: HostsFile, Redirect, or Filtered (Redirect with closed plaintext ports)
+    /// application's traffic arrives: HostsFile, or Transparent for the rules of `sidecar redirect --inbound`
     #[arg(long, value_name = "CAPTURE", env = MESH_ENV_VAR, hide_env_values = true)]
     mesh: Option<MeshCapture>,
 

@@ -186,25 +186,12 @@ impl StoreClient {
         prefix: &str,
         after: Option<&str>,
     ) -> Result<KeyPage, StoreClientError> {
-        let page = match database {
+        match database {
             None => self.fetch_page(prefix, after, "&values=true").await,
             Some(database) => {
                 let prefix = kv_export::Base64(prefix.into()).to_string();
                 self.fetch_page(&prefix, after, &format!("&values=true&database={database}")).await
             }
-        };
-        match page {
-            // Older stores have no databases.
-            Err(StoreClientError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. })
-                if database.is_some() =>
-            {
-                Ok(KeyPage { keys: Vec::new(), next: None })
-            }
-            // Older stores do not know the parameter, and can only list the keys.
-            Err(StoreClientError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. }) => {
-                self.list_keys(prefix, after).await
-            }
-            page => page,
         }
     }
 

@@ -63,7 +63,7 @@ impl From<&CertificateIssuanceError> for Problem {
             ),
             TokenUnreadable(cause) => Self::new(
                 format!("failed to read the pod's token ({cause})"),
-                "pods injected by an older release get one when they are restarted",
+                "check the sidecar's token volume, and restart the pod",
             ),
             InvalidToken(path) => {
                 Self::new(format!("the token in {path} contains invalid characters"), "restart the pod")

@@ -13,9 +13,8 @@ mod wait;
 
 use std::{
     collections::BTreeSet,
-    env, fs,
+    fs,
     io::{self, Write},
-    net::IpAddr,
     time::Duration,
 };
 
@@ -39,7 +38,7 @@ pub(crate) struct RedirectArgs {
     #[arg(long)]
     all_tcp: bool,
     /// Redirect inbound TCP connections to port 15472, and let the sidecar keep their source address
-    #[arg(long, conflicts_with = "filter")]
+    #[arg(long)]
     inbound: bool,
     /// Network of the cluster [default: the private networks and 100.64.0.0/10]
     #[arg(long = "network", value_name = "CIDR", requires = "all_tcp")]
@@ -50,12 +49,6 @@ pub(crate) struct RedirectArgs {
     /// Network that the application calls directly
     #[arg(long = "skip-network", value_name = "CIDR")]
     skip_networks: Vec<IpNetwork>,
-    /// Reset inbound TCP connections, except to the sidecar's ports and the open ones
-    #[arg(long)]
-    filter: bool,
-    /// Port that the filter leaves open
-    #[arg(long, value_name = "PORT", requires = "filter")]
-    open: Vec<u16>,
     /// Wait until the node agent has installed the rules, which needs no privileges
     #[arg(long)]
     wait: bool,
@@ -136,28 +129,18 @@ impl RedirectArgs {
         Ok(missing_for_ipv4.into_iter().chain(missing_for_ipv6).collect())
     }
 
-    /// Returns the networks that `--all-tcp` covers, or `None` for every address.
-    fn redirected_networks(&self) -> Option<Vec<IpNetwork>> {
+    /// Returns the networks that `--all-tcp` covers.
+    fn redirected_networks(&self) -> Vec<IpNetwork> {
         if !self.networks.is_empty() {
-            return Some(self.networks.clone());
+            return self.networks.clone();
         }
-        let defaults: Vec<IpNetwork> =
-            DEFAULT_CLUSTER_NETWORKS.iter().filter_map(|text| text.parse().ok()).collect();
-        // Older operators pass neither `--inbound` nor the networks. Their pods keep redirecting every address if
-        // they are Strict, or if the cluster's Services may be outside the defaults.
-        let api_server =
-            env::var("KUBERNETES_SERVICE_HOST").ok().and_then(|host| host.parse::<IpAddr>().ok());
-        let has_public_services =
-            api_server.is_some_and(|ip| !defaults.iter().any(|network| network.contains(ip)));
-        (self.inbound || !(self.filter || self.wait || has_public_services)).then_some(defaults)
+        DEFAULT_CLUSTER_NETWORKS.iter().filter_map(|text| text.parse().ok()).collect()
     }
 
     /// Returns `true` if traffic could bypass the rules over IPv6. A link-local address matters only to inbound
     /// rules, because other pods on the node can reach it.
     fn needs_ipv6(&self, addresses: &str) -> bool {
-        let has_inbound_rules = self.filter || self.inbound;
-        let is_reachable =
-            |line: &str| !line.ends_with(" lo") && (has_inbound_rules || !line.starts_with("fe80"));
+        let is_reachable = |line: &str| !line.ends_with(" lo") && (self.inbound || !line.starts_with("fe80"));
         addresses.lines().any(is_reachable) || self.redirections.iter().any(|rule| rule.from.is_ipv6())
     }
 }
@@ -186,9 +169,8 @@ mod tests {
         let link_local = "fe800000000000000000000000000001 02 40 20 80     eth0\n";
         let global = "fd000000000000000000000000000001 02 40 00 80     eth0\n";
         for (flag, addresses, expected) in [
-            ("--filter", "", false),
-            ("--filter", loopback, false),
-            ("--filter", link_local, true),
+            ("--inbound", "", false),
+            ("--inbound", loopback, false),
             ("--inbound", link_local, true),
             ("--all-tcp", link_local, false),
             ("--all-tcp", global, true),

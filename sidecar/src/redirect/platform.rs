@@ -67,7 +67,7 @@ fn describe_bypass(has_listeners: bool) -> SidecarProblem {
     SidecarProblem { severity, ..SidecarProblem::new(Code::ClusterIpsBypassed, "redirection", message, fix) }
 }
 
-/// Returns the features that the rules in this network namespace do without. Older rules do not say.
+/// Returns the features that the rules in this network namespace do without.
 pub(super) fn find_missing_features() -> Vec<KernelFeature> {
     let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)) else { return Vec::new() };
     let Ok(local) = listener.local_addr() else { return Vec::new() };

@@ -27,6 +27,8 @@ pub(super) struct ConfigSelector {
     health: Arc<SidecarHealth>,
     metrics: ControlMetrics,
     active: Option<ConfigVersion>,
+    /// The fields of the active configuration that hold back a part other than a listener.
+    unknown_fields: Vec<Problem>,
     file_lag: FileLag,
     /// The last rejected configuration from each source, so that it is not reported twice.
     rejected: HashMap<ConfigOrigin, RejectedConfiguration>,
@@ -41,8 +43,8 @@ impl ConfigSelector {
         health: Arc<SidecarHealth>,
         metrics: ControlMetrics,
     ) -> Self {
-        let (active, file_lag, rejected, missing) = Default::default();
-        Self { input, admin_address, health, metrics, active, file_lag, rejected, missing }
+        let (active, unknown_fields, file_lag, rejected, missing) = Default::default();
+        Self { input, admin_address, health, metrics, active, unknown_fields, file_lag, rejected, missing }
     }
 
     /// Returns `true` if the process must exit unless the next configuration applies in full.
@@ -76,7 +78,7 @@ impl ConfigSelector {
                 current.origin = origin;
             }
             self.rejected.remove(&origin);
-            self.metrics.record_config_applied(None, failures.is_empty());
+            self.metrics.record_config_applied(None, failures.is_empty() && self.unknown_fields.is_empty());
             return Ok(None);
         }
         let loaded = on_new_thread(|| load(&document.bytes, self.admin_address));
@@ -95,6 +97,7 @@ impl ConfigSelector {
             tracing::warn!(source = origin.as_str(), name = document.name, "{warning}");
         }
         self.active = Some(version);
+        self.unknown_fields = loaded.config.other_unknown_fields().cloned().collect();
         self.rejected.clear();
         self.missing.clear();
         Ok(Some(loaded.config.compacted()))
@@ -166,12 +169,12 @@ impl ConfigSelector {
     }
 
     pub(super) fn has_reload_errors(&self) -> bool {
-        !self.rejected.is_empty() || !self.missing.is_empty()
+        !self.rejected.is_empty() || !self.missing.is_empty() || !self.unknown_fields.is_empty()
     }
 
     /// Publishes the active and rejected configurations to `/status` and `/ready`. A configuration that
     /// several sources delivered is listed once. The active configuration is reported as rejected if one of its
-    /// listeners failed.
+    /// parts is not applied.
     pub(super) fn publish_status(&self, failures: &[RejectedListener]) {
         let version = self.active.as_ref();
         let generation = version.and_then(|version| Some(version.policy.as_ref()?.generation));
@@ -183,10 +186,12 @@ impl ConfigSelector {
         let invalid = problems.map(|problem| format!("rejected configuration: {problem}"));
         let missing =
             self.missing.values().map(|missing| format!("failed to read the configuration: {missing}"));
-        self.health.set_reload_errors(invalid.collect(), missing.collect());
-        let fully_applied = failures.is_empty();
+        let unknown = self.unknown_fields.iter().map(ToString::to_string);
+        self.health.set_reload_errors(invalid.chain(unknown.clone()).collect(), missing.collect());
+        let unapplied: Vec<String> = failures.iter().map(ToString::to_string).chain(unknown).collect();
+        let fully_applied = unapplied.is_empty();
         if let Some(hash) = hash.clone().filter(|_| !fully_applied) {
-            rejected.push(RejectedConfiguration { hash, problems: truncate_problems(failures) });
+            rejected.push(RejectedConfiguration { hash, problems: truncate_problems(&unapplied) });
         }
         self.health.set_config_status(generation, hash.filter(|_| fully_applied), rejected);
     }

@@ -158,8 +158,8 @@ impl ControlLoop {
             self.selector.publish_status(self.services.failed_listeners());
             return Ok(());
         };
-        let config = self.services.apply(config, is_failure_fatal).await?;
-        let refused = self.services.failed_listeners().len();
+        let config = self.services.apply(config, self.active_config.as_ref(), is_failure_fatal).await?;
+        let refused = self.services.failed_listeners().len() + config.other_unknown_fields().count();
         let generation = config.policy().map(|policy| policy.generation);
         tracing::info!(
             source = origin.as_str(),

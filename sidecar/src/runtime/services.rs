@@ -131,8 +131,11 @@ impl Services {
     pub(super) async fn apply(
         &mut self,
         config: RuntimeConfig,
+        previous: Option<&RuntimeConfig>,
         is_failure_fatal: bool,
     ) -> Result<RuntimeConfig, String> {
+        let config =
+            config.with_previous_parts(previous, self.listeners.mesh.as_ref().map(Mesh::config).as_deref());
         self.cluster.set_relay_url(config.identity().and_then(|identity| identity.relay.as_ref()));
         self.identity.configure(config.identity(), config.needs_identity() || self.listeners.mesh.is_some());
         self.credentials.apply_settings(config.aws_credentials());

@@ -53,7 +53,7 @@ fn describe_error(error: &RemoteError) -> String {
             format!("the response was interrupted ({})", remote::describe_hyper_error(error))
         }
         RemoteError::TooLong(max_bytes) => format!("the response is larger than {} MiB", max_bytes >> 20),
-        RemoteError::Lookup { .. }
+        RemoteError::Lookup(_)
         | RemoteError::Body(_)
         | RemoteError::TimedOut(_)
         | RemoteError::Request(_) => error.to_string(),

@@ -87,7 +87,7 @@ fn drop_in_replacements_are_listed_separately() {
 
 #[test]
 fn version_includes_configuration_version() {
-    let newest = crds::config::NEWEST_CONFIG_VERSION;
+    let newest = crds::names::CONFIG_VERSION;
     let expected = format!("sidecar {} (configuration version {newest})\n", env!("CARGO_PKG_VERSION"));
     for argument in ["--version", "version"] {
         assert_eq!(capture_output(Command::new(sidecar_path()).arg(argument)).1, expected);

@@ -33,7 +33,7 @@ fn start_server() -> SocketAddr {
 fn problems(sidecar: &Sidecar) -> Vec<SidecarProblem> {
     let status: SidecarStatus =
         serde_json::from_str(&get(sidecar.admin_address, STATUS_PATH).unwrap().1).unwrap();
-    status.problems.unwrap_or_default()
+    status.problems
 }
 
 #[test]

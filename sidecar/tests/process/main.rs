@@ -36,10 +36,12 @@ mod service;
 mod shutdown;
 mod sidekick_flags;
 mod socket_buffers;
+mod stored;
 mod tap;
 mod terminal_output;
 mod top;
 mod udp;
+mod unknown_fields;
 mod wildcard;
 
 use std::{

@@ -28,7 +28,7 @@ mod privileged {
 
         let problems = retry("the bypass is reported", || {
             let (_, body) = get(sidecar.admin_address, STATUS_PATH)?;
-            let problems = serde_json::from_str::<SidecarStatus>(&body).ok()?.problems?;
+            let problems = serde_json::from_str::<SidecarStatus>(&body).ok()?.problems;
             problems.iter().any(|problem| problem.code == Code::ClusterIpsBypassed).then_some(problems)
         });
         let missing = problems.iter().filter(|problem| problem.code == Code::KernelFeatureMissing);

@@ -20,7 +20,7 @@ fn status(sidecar: &Sidecar) -> SidecarStatus {
 fn wait_for_problem(sidecar: &Sidecar, code: Code) -> (SidecarProblem, bool) {
     retry(&format!("{code:?}"), || {
         let status = status(sidecar);
-        let problem = status.problems?.into_iter().find(|problem| problem.code == code)?;
+        let problem = status.problems.into_iter().find(|problem| problem.code == code)?;
         let is_remark = status.remarks.contains(&problem.to_string());
         Some((problem, is_remark))
     })
@@ -37,7 +37,7 @@ fn start_with_cache(backend: &Backend, cache: &Value) -> Sidecar {
 async fn full_store_is_reported_until_its_fix_is_applied() {
     let config = |port: u16, size: &str| json!({"kv": {"port": port, "maxSize": size}}).to_string();
     let sidecar = Sidecar::with_config(|port| config(port, "4Mi"));
-    assert_eq!(status(&sidecar).problems, Some(Vec::new()));
+    assert_eq!(status(&sidecar).problems, []);
     let put = async |key: &str| {
         let client = RawClient::connect(sidecar.address).await;
         client.request(&format!("PUT /map?k={key}"), "", &"x".repeat(1 << 20)).await.status
@@ -52,7 +52,7 @@ async fn full_store_is_reported_until_its_fix_is_applied() {
     sidecar.write_config(&config(sidecar.address.port(), "8Mi"));
     retry("the new size", || (sidecar.metric("sidecar_kv_max_bytes") > 5e6).then_some(()));
     assert_eq!(put("d").await, 201);
-    retry("the problem to end", || status(&sidecar).problems.filter(Vec::is_empty));
+    retry("the problem to end", || status(&sidecar).problems.is_empty().then_some(()));
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn file_is_an_error_only_while_it_is_missing() {
     let (problem, is_remark) = wait_for_problem(&sidecar, Code::FileOutdated);
     assert_eq!((&*problem.subject, problem.severity, is_remark), ("file a.json", Severity::Error, true));
     std::fs::write(&source, "{}").unwrap();
-    retry("the file", || status(&sidecar).problems.filter(Vec::is_empty));
+    retry("the file", || status(&sidecar).problems.is_empty().then_some(()));
     std::fs::write(&source, "{\"a\"").unwrap();
     let (problem, _) = wait_for_problem(&sidecar, Code::FileOutdated);
     assert_eq!((problem.severity, &*problem.fix), (Severity::Warning, "fix the source"));
@@ -118,7 +118,7 @@ fn deleted_configuration_is_reported_until_it_is_restored() {
     std::fs::remove_file(sidecar.config_path()).unwrap();
     assert_eq!(wait_for_problem(&sidecar, Code::FileOutdated).0.subject, "the configuration");
     sidecar.write_config(&config(sidecar.address.port()));
-    retry("the problem to end", || status(&sidecar).problems.filter(Vec::is_empty));
+    retry("the problem to end", || status(&sidecar).problems.is_empty().then_some(()));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn failed_handshakes_are_blamed_on_certificate_while_it_is_expired() {
         let wait_for_only = |code: Code| {
             retry(&format!("only {code:?} on {kind}"), || {
                 get(sidecar.address, "/");
-                let [problem] = &status(&sidecar).problems?[..] else { return None };
+                let [problem] = &status(&sidecar).problems[..] else { return None };
                 (problem.code == code && problem.failed_calls >= 5).then_some(problem.severity)
             })
         };

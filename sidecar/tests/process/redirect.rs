@@ -1,14 +1,5 @@
 //! Tests the mesh's kernel rules and the node agent. Each test's network namespace stands for a pod or a node.
 
-use testkit::program::run;
-
-#[test]
-fn open_port_requires_filter() {
-    let (code, _, error) = run(&["redirect", "--except-group", "1", "--wait", "--open", "80"]);
-    assert_eq!(code, Some(2));
-    assert!(error.contains("--filter"), "{error}");
-}
-
 mod privileged {
     use std::{
         fs::{self, File},
@@ -126,21 +117,22 @@ mod privileged {
     }
 
     #[test]
-    fn filter_resets_closed_ports() {
+    fn only_exempt_ports_bypass_the_sidecar() {
         if !reexec_in_netns() {
             return;
         }
         create_peer(true);
         in_peer(|| greet(Ipv6Addr::UNSPECIFIED, 80, "peer"));
-        for port in [80, 8080, 9090, 15469, 15470, 15471, 15472, 15473] {
+        for port in [80, 8080, 9090, 15469, 15470, 15471, 15473] {
             greet(Ipv6Addr::UNSPECIFIED, port, "app");
         }
-        install("--except-group 0 --all-tcp --filter --open 8080 --open 9090");
+        greet(Ipv6Addr::UNSPECIFIED, 15472, "sidecar");
+        install("--except-group 0 --all-tcp --inbound --skip-port 8080 --skip-port 9090");
         for (pod, peer) in POD_IPS.into_iter().zip(PEER_IPS) {
-            for port in [80, 15469, 15473] {
-                assert_eq!(in_peer(|| call(pod, port)), Err(ErrorKind::ConnectionRefused), "{pod} {port}");
+            for port in [80, 15469, 15472, 15473] {
+                assert_eq!(in_peer(|| call(pod, port)).as_deref(), Ok("sidecar"), "{pod} {port}");
             }
-            for port in [8080, 9090, 15470, 15471, 15472] {
+            for port in [8080, 9090, 15470, 15471] {
                 assert_eq!(in_peer(|| call(pod, port)).as_deref(), Ok("app"), "{pod} {port}");
             }
             assert_eq!(call(pod, 80).as_deref(), Ok("app"), "the pod reaches its own ports");
@@ -157,7 +149,7 @@ mod privileged {
         create_peer(false);
         greet(Ipv4Addr::UNSPECIFIED, 80, "app");
         greet_with_original_destination(Ipv4Addr::LOCALHOST.into());
-        install("--except-group 15470 --all-tcp --filter");
+        install("--except-group 15470 --all-tcp --inbound");
         assert_eq!(call("10.0.0.2", 80).as_deref(), Ok("sidecar 10.0.0.2 80"));
         assert_eq!(in_peer(|| call("10.0.0.1", 80)), Err(ErrorKind::ConnectionRefused));
     }
@@ -179,7 +171,7 @@ mod privileged {
 
     impl Node {
         fn start() -> Self {
-            let arguments = "redirect --except-group 15470 --wait --all-tcp --filter --open 8080 \
+            let arguments = "redirect --except-group 15470 --wait --all-tcp --inbound --skip-port 8080 \
                              10.96.0.10:80=127.80.0.1:15480";
             let arguments: Vec<&str> = arguments.split(' ').collect();
             // The test's processes all share its cgroup, so that path serves as the container's ID.
@@ -241,7 +233,7 @@ mod privileged {
     }
 
     /// The init container, without capabilities. Its own arguments ask for another open port than the pod's spec.
-    const WAIT: &str = "setpriv --bounding-set=-all --inh-caps=-all \"$0\" redirect --except-group 1 --wait --filter --open 22";
+    const WAIT: &str = "setpriv --bounding-set=-all --inh-caps=-all \"$0\" redirect --except-group 1 --wait --inbound --skip-port 22";
 
     #[test]
     fn agent_installs_rules_from_pod_spec() {

@@ -7,13 +7,12 @@ mod privileged {
         time::Duration,
     };
 
-    use crds::mesh::kernel::{MAX_DESTINATIONS, SocketPriority, TRANSPARENT_MARKER_ADDRESS};
+    use crds::mesh::kernel::{MAX_DESTINATIONS, SocketPriority};
     use rustix::{process::Gid, thread::set_thread_gid};
     use socket2::{Domain, SockRef, Socket, Type};
     use testkit::{
         STEP_TIMEOUT,
         mesh_pods::{PodNetwork, SIDECAR_GROUP, TestPod, shell},
-        program::run_with_env,
         reexec_in_netns, retry,
     };
 
@@ -151,28 +150,6 @@ mod privileged {
         for network in ["100.100.100.200", "fd00:ec2::"] {
             let is_exemption = |rule: &str| rule.contains(network) && rule.ends_with("dport 80 accept");
             assert!(rules.lines().any(is_exemption), "{network} in {rules}");
-        }
-    }
-
-    #[test]
-    fn old_arguments_keep_public_services_and_have_no_marker() {
-        let Some(pod) = create_pod("") else { return };
-        let sidecar = pod.enter(|| TcpListener::bind("127.0.0.1:15473")).unwrap();
-        SockRef::from(&sidecar).set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
-        let node = listen(80);
-        let call_marker = || as_sidecar(&pod, || connect((TRANSPARENT_MARKER_ADDRESS, 15473)));
-        reaches(call_marker(), &sidecar);
-        for (flags, api_server, expected) in [
-            (&[][..], "10.96.0.1", &node),
-            (&["--filter"], "10.96.0.1", &sidecar),
-            (&[], PUBLIC_IPS[0], &sidecar),
-        ] {
-            let arguments = [&["redirect", "--except-group", "15470", "--all-tcp"], flags].concat();
-            let (code, _, error) =
-                pod.enter(|| run_with_env(&arguments, &[("KUBERNETES_SERVICE_HOST", api_server)]));
-            assert_eq!(code, Some(0), "{error}");
-            reaches(pod.enter(|| connect(at(PUBLIC_IPS[0], 80))), expected);
-            assert_refused(call_marker());
         }
     }
 

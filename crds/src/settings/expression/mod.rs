@@ -31,11 +31,6 @@ impl AnchoredRegex {
         )
     }
 
-    /// Returns `true` if sidecars before configuration version 5 can compile the pattern.
-    pub(crate) fn compiles_on_older_sidecars(pattern: &str) -> bool {
-        compile_with_regex_crate_syntax(pattern).is_some()
-    }
-
     pub fn is_match(&self, value: &[u8]) -> bool {
         if value.is_ascii() {
             return self.0.is_match(value);

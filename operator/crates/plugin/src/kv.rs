@@ -27,7 +27,7 @@ use super::{
 const IMPORT_BATCH_BYTES: usize = 2 << 20;
 
 /// The exit codes of the sidecar's commands, which `kubectl exec` passes on. Its own errors have code 1.
-pub(crate) const EXIT_USAGE: i32 = 2;
+const EXIT_USAGE: i32 = 2;
 const EXIT_STORE_UNREACHABLE: i32 = 4;
 
 /// Arguments of `kubectl sidecar kv`.

@@ -17,11 +17,7 @@ use super::{
         error::ClusterError,
         targets::Target,
     },
-    kv::EXIT_USAGE,
 };
-
-const OLD_SIDECAR: &str = "the pod's sidecar is an older version that only reads its level from the \
-                           sidecar.io/log-level annotation: restart the pod";
 
 /// An error setting a sidecar's log level.
 #[derive(Debug, thiserror::Error)]
@@ -54,10 +50,7 @@ pub async fn set_log_level(
     kubectl.args(kubectl_args(flags, namespace, &pod, &level)).stdin(Stdio::null());
     let output = spawn_blocking(move || kubectl.output()).await?.map_err(LogLevelError::Kubectl)?;
     if !output.status.success() {
-        return Err(LogLevelError::ExecFailed(match output.status.code() {
-            Some(EXIT_USAGE) => OLD_SIDECAR.to_owned(),
-            _ => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        }));
+        return Err(LogLevelError::ExecFailed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
     writeln!(
         out,

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Write},
-    iter,
     time::Duration,
 };
 
@@ -32,6 +31,7 @@ use super::{
     },
     output::{OutputFormat, Printable},
     problems::write_problems,
+    traffic::table::Table,
 };
 
 /// Unlike the other commands, this one is meant to reach every sidecar of a large cluster.
@@ -189,7 +189,7 @@ async fn describe_sidecars(
                 pod: pod.clone(),
                 state: SidecarState::fetch(client, survey, surveyed, applied).await,
                 config_version: match &surveyed.status {
-                    Some(Ok(SidecarReport::Status(status))) => status.config_version,
+                    Some(Ok(SidecarReport(status))) => status.config_version,
                     _ => None,
                 },
             }
@@ -219,18 +219,10 @@ impl StatusItem {
 }
 
 impl Printable for StatusList {
-    /// Writes aligned columns. The last column is not padded.
     fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let rows: Vec<_> =
-            iter::once(COLUMNS.map(str::to_owned)).chain(self.items.iter().map(StatusItem::to_row)).collect();
-        let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default();
-        let widths: Vec<usize> = (0..COLUMNS.len()).map(width).collect();
-        for [cells @ .., last] in &rows {
-            for (cell, width) in cells.iter().zip(&widths).skip(usize::from(!self.shows_namespace)) {
-                write!(out, "{cell:width$}  ")?;
-            }
-            writeln!(out, "{last}")?;
-        }
+        let first_column = usize::from(!self.shows_namespace);
+        let rows = self.items.iter().map(|item| item.to_row()[first_column..].to_vec());
+        Table { titles: &COLUMNS[first_column..], optional: &[], max_width: None }.write(out, rows)?;
         write_problems(out, &self.problems, &self.context_flags)
     }
 }
@@ -296,7 +288,11 @@ mod tests {
             }
             "pods/a:15470/proxy/status" => status(&new, json!([])),
             "pods/b:15470/proxy/status" => {
-                json!({"version": "0.1.0", "configVersion": 8, "generation": 2, "hash": old, "remarks": ["memory is short"]})
+                let problem = json!({"code": "Impaired", "severity": "error", "subject": "the sidecar", "message": "memory is short"});
+                json!({
+                    "version": "0.1.0", "configVersion": 8, "generation": 2, "hash": old,
+                    "remarks": ["memory is short"], "problems": [problem],
+                })
             }
             "pods/c:15470/proxy/status" => {
                 status(&old, json!([{"hash": new, "problems": ["port 80 is taken"]}]))

@@ -20,7 +20,7 @@ use operator_injection::{
         captured::BypassedHostname,
         mesh::{PodMesh, desired_capture, extra_plaintext_fields, select_services},
     },
-    sidecar_report::{OLD_SIDECAR_PROBLEM, SidecarMesh},
+    sidecar_report::MeshSummary,
 };
 
 use crate::controller::conditions::{
@@ -46,7 +46,7 @@ struct MeshPod {
     direct_listeners: Arc<[String]>,
     address: Option<IpAddr>,
     sync_state: ConfigSyncState,
-    report: Option<SidecarMesh>,
+    report: Option<MeshSummary>,
 }
 
 /// Sets the MutualTLS condition, and the Enforced condition if callers can bypass a Strict mesh. Ready is not
@@ -78,7 +78,7 @@ pub(in crate::controller) fn report_mutual_tls(
                 ("Overridden", describe_overridden_pods(policy, mesh, &pods)),
                 ("PodsNotMeshed", unmeshed_services),
             ];
-            strict_condition(&policy.namespace, &pods, gaps)
+            strict_condition(&pods, gaps)
         }
     };
     let is_bypassable = update.status == ConditionStatus::False || update.reason == HOSTS_FILE_REASON;
@@ -165,33 +165,23 @@ fn removed_mesh_condition(pods: &[MeshPod]) -> Option<ConditionUpdate> {
         return Some(ConditionUpdate::new(ConditionStatus::False, "MeshRemoved", message));
     }
     let (count, pod) = find_pods(pods, |pod| pod.mesh.capture.is_some())?;
-    let mut message = format!(
+    let message = format!(
         "the mesh was removed, but {} still meshed, in Permissive mode and without rules: restart them, for \
          example pod {}",
         pluralize(count, "pod is", "pods are"),
         pod.info.name
     );
-    if let Some((count, pod)) = find_pods(pods, MeshPod::has_filter) {
-        message = format!(
-            "{message}. Until then, {} the calls of new pods, for example pod {}",
-            pluralize(count, "pod resets", "pods reset"),
-            pod.info.name
-        );
-    }
     Some(ConditionUpdate::new(ConditionStatus::False, "MeshRemoved", message))
 }
 
 fn permissive_condition(pods: &[MeshPod], unmeshed_services: Option<String>) -> ConditionUpdate {
     let details = [
-        describe_leftover_filters(pods),
-        describe_old_sidecars(pods),
         describe_unmeshed_pods(pods),
         unmeshed_services,
         describe_exempt_containers(pods),
         describe_outside_pods(pods),
         describe_plaintext(pods),
         describe_sampling(pods),
-        describe_older_captures(pods),
     ];
     let sentences =
         [Some(PERMISSIVE_MESSAGE.to_owned())].into_iter().chain(details).chain([describe_bypasses(pods)]);
@@ -264,25 +254,19 @@ fn describe_overridden_pods(policy: &ObjectKey, mesh: &MeshSpec, pods: &[MeshPod
 }
 
 /// `gaps` holds the reason and the description of each problem that the pods' reports do not show.
-fn strict_condition(
-    namespace: &str,
-    pods: &[MeshPod],
-    gaps: [(&'static str, Option<String>); 3],
-) -> ConditionUpdate {
+fn strict_condition(pods: &[MeshPod], gaps: [(&'static str, Option<String>); 3]) -> ConditionUpdate {
     use ConditionStatus::{False, True, Unknown};
     if pods.is_empty() && gaps.iter().all(|(_, text)| text.is_none()) {
         return ConditionUpdate::new(Unknown, NO_PODS_REASON, "no pod uses the mesh");
     }
     let findings = [
-        (False, "SidecarTooOld", describe_old_sidecars(pods)),
         (False, "PodsNotMeshed", describe_unmeshed_pods(pods)),
-        (False, "FilterOutdated", describe_outdated_filters(namespace, pods)),
+        (False, "FilterOutdated", describe_outdated_filters(pods)),
         (False, "SidecarBypassed", describe_exempt_containers(pods)),
         (False, "OutsideClusterNetworks", describe_outside_pods(pods)),
         (False, PLAINTEXT_SEEN_REASON, describe_plaintext(pods)),
         (Unknown, HOSTS_FILE_REASON, describe_hosts_file(pods)),
         (Unknown, HOSTS_FILE_REASON, describe_bypasses(pods)),
-        (Unknown, "ListenerNotMeshed", describe_untunneled_listeners(pods)),
         (Unknown, "Unreachable", describe_unreachable(pods)),
         (Unknown, PENDING_REASON, describe_unconfirmed(pods)),
     ];
@@ -298,7 +282,6 @@ fn strict_condition(
         describe_network_admins(pods),
         describe_rejections(pods),
         describe_sampling(pods),
-        describe_older_captures(pods),
     ];
     ConditionUpdate::new(True, "Strict", sentences.into_iter().flatten().collect::<Vec<_>>().join(". "))
 }
@@ -341,10 +324,6 @@ impl MeshPod {
         self.mesh.capture == Some(MeshCapture::Transparent)
     }
 
-    fn has_filter(&self) -> bool {
-        self.mesh.capture == Some(MeshCapture::Filtered)
-    }
-
     fn is_unreachable(&self) -> bool {
         let has_no_report = self.sync_state == ConfigSyncState::Current && self.report.is_none();
         self.mesh.capture.is_some() && (has_no_report || self.sync_state == ConfigSyncState::Unresponsive)
@@ -356,12 +335,6 @@ fn find_pods(pods: &[MeshPod], predicate: impl Fn(&MeshPod) -> bool) -> Option<(
     let mut matching = pods.iter().filter(|pod| predicate(pod));
     let first = matching.next()?;
     Some((1 + matching.count(), first))
-}
-
-fn describe_old_sidecars(pods: &[MeshPod]) -> Option<String> {
-    let (count, pod) = find_pods(pods, |pod| pod.report == Some(SidecarMesh::Unsupported))?;
-    let count = pluralize(count, "sidecar ignores", "sidecars ignore");
-    Some(format!("{count} the mesh; in pod {}, {OLD_SIDECAR_PROBLEM}", pod.info.name))
 }
 
 fn describe_unmeshed_pods(pods: &[MeshPod]) -> Option<String> {
@@ -400,40 +373,6 @@ fn describe_outside_pods(pods: &[MeshPod]) -> Option<String> {
     ))
 }
 
-fn describe_untunneled_listeners(pods: &[MeshPod]) -> Option<String> {
-    let (_, pod) = find_pods(pods, |pod| pod.has_filter() && !pod.direct_listeners.is_empty())?;
-    Some(format!(
-        "older sidecars do not tunnel to the dns and addresses backends of listener {}: {OLDER_CAPTURE_REMEDY}, \
-         for example pod {}",
-        pod.direct_listeners.join(", "),
-        pod.info.name
-    ))
-}
-
-fn describe_leftover_filters(pods: &[MeshPod]) -> Option<String> {
-    let (count, pod) =
-        find_pods(pods, |pod| pod.has_filter() && pod.effective.spec.access.mode == MeshMode::Permissive)?;
-    Some(format!(
-        "{} plaintext with the filter for older sidecars: restart them, for example pod {}",
-        pluralize(count, "pod still refuses", "pods still refuse"),
-        pod.info.name
-    ))
-}
-
-const OLDER_CAPTURE_REMEDY: &str = "remove any injection.image or, if it is as new as the operator, list it in the \
-    policy's annotation sidecar.io/current-images, and then restart them";
-
-fn describe_older_captures(pods: &[MeshPod]) -> Option<String> {
-    let (count, pod) =
-        find_pods(pods, |pod| pod.has_filter() || pod.mesh.capture == Some(MeshCapture::Redirect))?;
-    Some(format!(
-        "{} the capture for older sidecars, which loses callers' addresses and needs port 15472: \
-         {OLDER_CAPTURE_REMEDY}, for example pod {}",
-        pluralize(count, "pod has", "pods have"),
-        pod.info.name
-    ))
-}
-
 fn describe_sampling(pods: &[MeshPod]) -> Option<String> {
     let (count, _) = find_pods(pods, |pod| pod.mesh.capture.is_some() && !pod.is_transparent())?;
     Some(format!(
@@ -443,14 +382,12 @@ fn describe_sampling(pods: &[MeshPod]) -> Option<String> {
 }
 
 fn describe_rejections(pods: &[MeshPod]) -> Option<String> {
-    let calls = list_calls(pods, |pod| match &pod.report {
-        Some(SidecarMesh::Active(summary)) => summary.rejected.clone(),
-        _ => Vec::new(),
-    })?;
+    let calls =
+        list_calls(pods, |pod| pod.report.iter().flat_map(|summary| summary.rejected.clone()).collect())?;
     Some(format!("Recently rejected (see `kubectl sidecar edges`): {calls}"))
 }
 
-fn describe_outdated_filters(namespace: &str, pods: &[MeshPod]) -> Option<String> {
+fn describe_outdated_filters(pods: &[MeshPod]) -> Option<String> {
     let (count, pod) = find_pods(pods, |pod| {
         let desired = &pod.effective.spec;
         match pod.mesh.capture {
@@ -461,11 +398,7 @@ fn describe_outdated_filters(namespace: &str, pods: &[MeshPod]) -> Option<String
                 !(pod.mesh.skip_ports.iter().all(|port| desired.skip_ports.contains(port))
                     && pod.mesh.skip_networks.iter().all(is_skipped))
             }
-            Some(MeshCapture::Filtered) => {
-                pod.mesh.open
-                    != desired.access.open_ports(namespace, pod.info.service_account().unwrap_or_default())
-            }
-            Some(MeshCapture::Redirect | MeshCapture::HostsFile) => pod.expects_redirect,
+            Some(MeshCapture::HostsFile) => pod.expects_redirect,
         }
     })?;
     Some(format!(
@@ -476,10 +409,8 @@ fn describe_outdated_filters(namespace: &str, pods: &[MeshPod]) -> Option<String
 }
 
 fn describe_hosts_file(pods: &[MeshPod]) -> Option<String> {
-    let (count, _) = find_pods(pods, |pod| {
-        matches!(pod.mesh.capture, Some(MeshCapture::HostsFile | MeshCapture::Redirect))
-            && !pod.expects_redirect
-    })?;
+    let (count, _) =
+        find_pods(pods, |pod| pod.mesh.capture == Some(MeshCapture::HostsFile) && !pod.expects_redirect)?;
     Some(format!(
         "{} plaintext from any caller, which bypasses allow: set capture to Redirect, or review the output of \
          `kubectl sidecar check --network-policy`",
@@ -499,20 +430,15 @@ fn describe_unreachable(pods: &[MeshPod]) -> Option<String> {
 
 fn describe_unconfirmed(pods: &[MeshPod]) -> Option<String> {
     let (count, _) = find_pods(pods, |pod| match &pod.report {
-        Some(SidecarMesh::Active(summary)) => {
-            summary.mode != MeshMode::Strict || pod.sync_state != ConfigSyncState::Current
-        }
-        Some(SidecarMesh::Unsupported) => false,
+        Some(summary) => summary.mode != MeshMode::Strict || pod.sync_state != ConfigSyncState::Current,
         None => pod.mesh.capture.is_some() && !pod.is_unreachable(),
     })?;
     Some(format!("{} not yet confirmed the configuration", pluralize(count, "sidecar has", "sidecars have")))
 }
 
 fn describe_plaintext(pods: &[MeshPod]) -> Option<String> {
-    let calls = list_calls(pods, |pod| match &pod.report {
-        Some(SidecarMesh::Active(summary)) => summary.plaintext.clone(),
-        _ => Vec::new(),
-    })?;
+    let calls =
+        list_calls(pods, |pod| pod.report.iter().flat_map(|summary| summary.plaintext.clone()).collect())?;
     Some(format!("recent plaintext traffic (see `kubectl sidecar edges`): {calls}"))
 }
 

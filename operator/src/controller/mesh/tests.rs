@@ -15,7 +15,7 @@ use operator_injection::{
         parse_config,
     },
     resolve::deleted::LastAppliedConfig,
-    sidecar_report::SidecarMesh,
+    sidecar_report::MeshSummary,
 };
 use serde_json::{Value, json};
 
@@ -33,7 +33,6 @@ use crate::controller::{
 };
 
 const STRICT: &str = "{capture: Redirect, mesh: {mode: Strict, open: [{ports: [9090]}]}}";
-const FILTERED: &str = r#"{"capture":"Filtered","open":[9090]}"#;
 const TRANSPARENT: &str = r#"{"capture":"Transparent"}"#;
 const HOSTS_FILE: &str = r#"{"capture":"HostsFile"}"#;
 
@@ -98,7 +97,7 @@ fn record_report(index: &Index, policy: &str, report: Option<Value>) {
     let mut reports = SidecarReports::from_states(desired, &[("web", ConfigSyncState::Current)], true);
     let report: Option<MeshReport> = report.map(|report| serde_json::from_value(report).unwrap());
     let access = serde_json::from_value(json!({"open": [{"ports": [9090]}]})).unwrap();
-    reports.by_pod.get_mut("web").unwrap().mesh = Some(SidecarMesh::new(report.as_ref(), &access));
+    reports.by_pod.get_mut("web").unwrap().mesh = report.map(|report| MeshSummary::new(&report, &access));
     index.record_reports(&key(policy), Some(reports));
 }
 
@@ -316,7 +315,7 @@ fn unknown_references_are_reported() {
 fn removed_mesh_stays_while_pods_run() {
     let index = Index::default();
     add_web_service(&index, "shop", "legacy");
-    add_meshed_pod(&index, "web", "mesh", FILTERED);
+    add_meshed_pod(&index, "web", "mesh", HOSTS_FILE);
     reconcile(&index, "{mesh: {mode: Strict, exclude: [legacy], allow: [{to: [web], from: []}]}}");
     reconcile(&index, "{}");
     add_web_service(&index, "shop", "later");
@@ -327,7 +326,7 @@ fn removed_mesh_stays_while_pods_run() {
         plan.conditions.mutual_tls.as_ref(),
         ConditionStatus::False,
         "MeshRemoved",
-        "1 pod resets",
+        "1 pod is still meshed",
     );
 
     remove_pod(&index, "shop", "web");
@@ -367,11 +366,11 @@ fn mutual_tls_needs_confirmation_from_sidecars() {
         assert_eq!((conditions.ready.status, conditions.enforced.is_some()), (True, status == False));
     };
     check(Unknown, "NoPods", "");
-    add_meshed_pod(&index, "web", "mesh", FILTERED);
+    add_meshed_pod(&index, "web", "mesh", TRANSPARENT);
     check(Unknown, "Pending", "1 sidecar has not yet confirmed");
     for (report, status, reason, text) in [
         (Some(json!({"mode": "Permissive"})), Unknown, "Pending", ""),
-        (None, False, "SidecarTooOld", "in pod web"),
+        (None, Unknown, "Unreachable", "pod web"),
         (
             Some(json!({"mode": "Strict", "edges": [bypassed_edge(80)]})),
             False,
@@ -388,11 +387,7 @@ fn mutual_tls_needs_confirmation_from_sidecars() {
         record_report(&index, "mesh", report);
         check(status, reason, text);
     }
-    for (annotation, reason) in [
-        (r#"{"capture":"Filtered","open":[80,9090]}"#, "FilterOutdated"),
-        (r#"{"capture":"Redirect"}"#, "FilterOutdated"),
-        ("", "PodsNotMeshed"),
-    ] {
+    for (annotation, reason) in [(HOSTS_FILE, "FilterOutdated"), ("", "PodsNotMeshed")] {
         add_meshed_pod(&index, "old", "mesh", annotation);
         check(False, reason, "pod old");
     }
@@ -445,7 +440,7 @@ fn combining_policy_reports_its_mesh() {
     let index = Index::default();
     add_policy_with_spec(&index, "shop", "data", "{}");
     add_policy_with_spec(&index, "shop", "mesh", &STRICT.replacen('{', "{combine: true, ", 1));
-    add_meshed_pod(&index, "web", "data+mesh", FILTERED);
+    add_meshed_pod(&index, "web", "data+mesh", TRANSPARENT);
     assert_eq!(reconcile_with(&index, "data+mesh", None).conditions.mutual_tls, None);
     index.work_queue.take_now();
     record_report(&index, "data+mesh", Some(json!({"mode": "Strict"})));
@@ -470,7 +465,7 @@ fn combining_policy_reports_its_mesh() {
         "mesh.open of policy data",
     );
 
-    add_meshed_pod(&index, "web", "data", FILTERED);
+    add_meshed_pod(&index, "web", "data", TRANSPARENT);
     let conditions = reconcile_with(&index, "mesh", None).conditions;
     assert_condition(
         conditions.mutual_tls.as_ref(),
@@ -484,7 +479,7 @@ fn combining_policy_reports_its_mesh() {
 fn rules_are_pending_until_combined_sidecars_confirm() {
     let index = Index::default();
     add_policy_with_spec(&index, "shop", "data", "{}");
-    add_meshed_pod(&index, "web", "data+mesh", r#"{"capture":"Filtered"}"#);
+    add_meshed_pod(&index, "web", "data+mesh", TRANSPARENT);
     for allow in ["[]", "[{to: [web], from: []}]"] {
         let spec = format!("{{combine: true, capture: Redirect, mesh: {{mode: Strict, allow: {allow}}}}}");
         let check = |expected| {
@@ -520,7 +515,7 @@ fn namespace_without_pods_does_not_hide_others() {
         PolicyReport { conditions, pod_counts, awaiting_first_poll: false }
     };
     let empty = report();
-    add_meshed_pod(&index, "web", "mesh", FILTERED);
+    add_meshed_pod(&index, "web", "mesh", TRANSPARENT);
     record_report(&index, "mesh", Some(json!({"mode": "Strict"})));
     let merged = reports::merge(&[("a".to_owned(), empty), ("b".to_owned(), report())].into()).unwrap();
     assert_condition(merged.conditions.mutual_tls.as_ref(), ConditionStatus::True, "Strict", "");
@@ -528,7 +523,7 @@ fn namespace_without_pods_does_not_hide_others() {
 
 #[test]
 fn mutual_tls_names_each_exception() {
-    use ConditionStatus::{False, True, Unknown};
+    use ConditionStatus::{False, True};
     let skipping = r#"{"capture":"Transparent","skipPorts":[25]}"#;
     let listener =
         "{tcp: [{name: db, service: {name: db, port: 80}, backends: [{dns: {host: db-h, port: 80}}]}], ";
@@ -544,10 +539,8 @@ fn mutual_tls_names_each_exception() {
             "Skipped ports: 25",
         ),
         (STRICT, r#"{"capture":"Transparent","exempt":["app"]}"#, False, "SidecarBypassed", "app in pod web"),
-        (STRICT, FILTERED, True, "Strict", "sidecar.io/current-images"),
-        (&with_listener, FILTERED, Unknown, "ListenerNotMeshed", "listener db"),
+        (STRICT, r#"{"capture":"Filtered"}"#, False, "FilterOutdated", "pod web"),
         (&with_listener, TRANSPARENT, True, "Strict", "a meshed pod: db"),
-        ("{capture: Redirect, mesh: {}}", FILTERED, False, "Permissive", "1 pod still refuses plaintext"),
         ("{mesh: {}}", HOSTS_FILE, False, "Permissive", "only sampled in 1 pod"),
     ] {
         let index = Index::default();

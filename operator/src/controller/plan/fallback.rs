@@ -2,16 +2,15 @@
 //! elsewhere never delays a revocation. Each plan starts from the stored ConfigMap, and therefore gives the
 //! same result after an operator restart.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
 use crds::{
-    config::{Mesh, MeshAccess},
-    names,
+    config::Mesh,
     policy::{SidecarPolicy, SidecarPolicySpec},
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 use operator_injection::{
-    index::{Index, ObjectKey, OwnedKind, PolicyInfo, applied_mesh_blocks},
+    index::{Index, ObjectKey, OwnedKind, PolicyInfo, applied_mesh_blocks, stored_config},
     inject::{InjectError, validate::check_bounds},
     resolve::{
         deleted::{ConfigProvenance, LastAppliedConfig, can_rebuild_config},
@@ -23,12 +22,6 @@ use serde_yaml::{Mapping, Value};
 
 use super::{MAX_CONFIG_BYTES, PlanContext, append_rbac_objects, local_rules, plan};
 use crate::controller::objects::DesiredObject;
-
-/// The first configuration version that has a mesh.
-const FIRST_MESH_VERSION: u32 = 5;
-
-/// The first configuration version that has `default`, and rules by network, port name and request.
-const FIRST_FULL_RULES_VERSION: u32 = 6;
 
 /// Space beyond [`MAX_CONFIG_BYTES`] that only access rules may use.
 const RESERVED_RULE_BYTES: usize = 64 * 1024;
@@ -107,31 +100,25 @@ pub(in crate::controller) fn plan_mesh_only(
         text.len() <= MAX_CONFIG_BYTES && config_errors(&resolution.config, &text).is_empty();
     let mut desired = Mesh { access: mesh.spec.access.clone(), ..resolution.config.mesh? };
 
-    let size = |versions: &BTreeMap<String, String>| versions.values().map(String::len).sum::<usize>();
     let mut part = AppliedPart::Mesh;
-    let mut versions = replace_mesh(stored, &desired, part)?;
-    if !is_directory_valid || size(&versions) > MAX_CONFIG_BYTES {
+    let mut text = replace_mesh(stored, &desired, part)?;
+    if !is_directory_valid || text.len() > MAX_CONFIG_BYTES {
         part = AppliedPart::AccessRules;
-        versions = replace_mesh(stored, &desired, part)?;
+        text = replace_mesh(stored, &desired, part)?;
     }
     for policy in mesh.policies_by_descending_size() {
-        if size(&versions) <= MAX_CONFIG_BYTES + RESERVED_RULE_BYTES {
+        if text.len() <= MAX_CONFIG_BYTES + RESERVED_RULE_BYTES {
             break;
         }
         mesh.withhold_new_grants(&policy, &applied);
         desired.access.clone_from(&mesh.spec.access);
         part = AppliedPart::Revocations;
-        versions = replace_mesh(stored, &desired, part)?;
-    }
-    if size(&versions) > MAX_CONFIG_BYTES + RESERVED_RULE_BYTES {
-        // There is no room for another version of the whole configuration.
-        desired.access = desired.access.for_version_5(&key.namespace);
-        versions = replace_mesh(stored, &desired, part)?;
+        text = replace_mesh(stored, &desired, part)?;
     }
 
     let local_key = ObjectKey::from_object(stored);
     let provenance = ConfigProvenance::from_config_map(stored);
-    let config_map = DesiredObject::config_map(&local_key, key, versions, provenance.as_ref())
+    let config_map = DesiredObject::config_map(&local_key, key, text, provenance.as_ref())
         .with_mesh_selection(Some(mesh.selection()));
     // Without a RoleBinding, a pod with a new ServiceAccount would wait for the kubelet to deliver each change.
     let rules =
@@ -145,45 +132,27 @@ pub(in crate::controller) fn plan_mesh_only(
     Some(FallbackPlan { objects, part })
 }
 
-/// Returns the stored configuration versions with `part` of `mesh`. They are edited as plain YAML, because a
-/// newer operator may have written them.
-fn replace_mesh(stored: &ConfigMap, mesh: &Mesh, part: AppliedPart) -> Option<BTreeMap<String, String>> {
-    let entries = stored.data.iter().flatten();
-    let mut versions: BTreeMap<u32, String> =
-        entries.filter_map(|(key, text)| Some((names::config_version(key)?, text.clone()))).collect();
-    let (_, base) = versions.range(..=FIRST_MESH_VERSION).next_back()?;
-    versions.insert(FIRST_MESH_VERSION, base.clone());
-    if mesh.access.needs_version_6() {
-        let (_, base) = versions.range(..=FIRST_FULL_RULES_VERSION).next_back()?;
-        versions.insert(FIRST_FULL_RULES_VERSION, base.clone());
-    }
-    let to_value =
-        |access: MeshAccess| serde_yaml::to_value(Mesh { access, services: mesh.services.clone() }).ok();
-    let full = to_value(mesh.access.clone())?;
-    let downgraded = to_value(mesh.access.for_version_5(stored.metadata.namespace.as_deref()?))?;
+/// Returns the stored configuration with `part` of `mesh`. It is edited as plain YAML, because a newer operator may
+/// have written it.
+fn replace_mesh(stored: &ConfigMap, mesh: &Mesh, part: AppliedPart) -> Option<String> {
+    let desired = serde_yaml::to_value(mesh).ok()?;
     let members: HashSet<(&str, &str)> =
         mesh.services.iter().map(|service| (service.namespace.as_str(), service.name.as_str())).collect();
     let is_member = |service: &Value| {
         let name = service["namespace"].as_str().zip(service["name"].as_str());
         name.is_some_and(|name| members.contains(&name))
     };
-    for (version, text) in versions.range_mut(FIRST_MESH_VERSION..) {
-        let desired = if *version < FIRST_FULL_RULES_VERSION { &downgraded } else { &full };
-        let mut config: Mapping = serde_yaml::from_str(text).ok()?;
-        let block = config.entry("mesh".into()).or_insert_with(|| Mapping::new().into()).as_mapping_mut()?;
-        if let Some(Value::Sequence(services)) = block.get_mut("services") {
-            services.retain(is_member);
-        }
-        for field in ["mode", "default", "allow", "open"]
-            .into_iter()
-            .chain((part == AppliedPart::Mesh).then_some("services"))
-        {
-            match desired.get(field) {
-                Some(value) => block.insert(field.into(), value.clone()),
-                None => block.shift_remove(field),
-            };
-        }
-        *text = serde_yaml::to_string(&config).ok()?;
+    let mut config: Mapping = serde_yaml::from_str(stored_config(stored)?).ok()?;
+    let block = config.entry("mesh".into()).or_insert_with(|| Mapping::new().into()).as_mapping_mut()?;
+    if let Some(Value::Sequence(services)) = block.get_mut("services") {
+        services.retain(is_member);
     }
-    Some(versions.into_iter().map(|(version, text)| (names::config_key(version), text)).collect())
+    let services = (part == AppliedPart::Mesh).then_some("services");
+    for field in ["mode", "default", "allow", "open"].into_iter().chain(services) {
+        match desired.get(field) {
+            Some(value) => block.insert(field.into(), value.clone()),
+            None => block.shift_remove(field),
+        };
+    }
+    serde_yaml::to_string(&config).ok()
 }

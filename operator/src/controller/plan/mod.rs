@@ -3,9 +3,9 @@
 //! The ConfigMap does not depend on any pod, so a policy and its pods can be created in one `kubectl apply`.
 //! The pods of a policy that is not accepted keep the last valid configuration, apart from the [`fallback`].
 
+mod document;
 pub(super) mod fallback;
 mod shadowed;
-mod versions;
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ use operator_injection::{
     sidecar_report::DesiredConfig,
 };
 
-use self::versions::{MAX_CONFIG_BYTES, serialize_to_fit, truncation_problem};
+use self::document::{MAX_CONFIG_BYTES, serialize_to_fit, truncation_problem};
 use super::{
     conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, NO_PODS_REASON},
     enforced::report_bypasses,
@@ -169,7 +169,7 @@ fn plan_parsed_policy(
         trust_domain: context.identity.trust_domain.clone(),
         relay: context.identity.relay_url.as_ref().and_then(|url| url.parse().ok()),
     });
-    let (versions, omitted) = match serialize_to_fit(&mut resolution.config, policy.spec.capture) {
+    let (text, omitted) = match serialize_to_fit(&mut resolution.config, policy.spec.capture) {
         Ok(serialized) => serialized,
         Err(error) => {
             let message = format!("failed to serialize the configuration: {error}");
@@ -177,15 +177,13 @@ fn plan_parsed_policy(
         }
     };
     resolution.problems.extend(truncation_problem(omitted, &info.key, index));
-    let size: usize = versions.values().map(String::len).sum();
-    if size > MAX_CONFIG_BYTES {
-        return rejected_plan("TooLarge", too_large_message(&resolution.config, size), count(None));
+    if text.len() > MAX_CONFIG_BYTES {
+        return rejected_plan("TooLarge", too_large_message(&resolution.config, text.len()), count(None));
     }
-    let errors = versions.values().last().map(|newest| config_errors(&resolution.config, newest));
-    if let Some(message) = errors.and_then(invalid_config_message) {
+    if let Some(message) = invalid_config_message(config_errors(&resolution.config, &text)) {
         return rejected_plan("Invalid", message, count(None));
     }
-    let desired = DesiredConfig::new(info.generation, versions.values());
+    let desired = DesiredConfig::new(info.generation, &text);
     let sidecars = index.sidecar_pods(&info.key).len();
     let reports = index.sidecar_reports.get(&info.key);
     let mut programmed = programmed_condition(sidecars, reports.as_deref(), &desired);
@@ -214,7 +212,7 @@ fn plan_parsed_policy(
         .as_ref()
         .map_or(policy.spec.injection.watch_own_pod, |provenance| provenance.watch_own_pod);
     let object_key = ObjectKey::new(&info.key.namespace, names::policy_object_name(&info.key.name));
-    let config_map = DesiredObject::config_map(&object_key, &info.key, versions, provenance.as_ref())
+    let config_map = DesiredObject::config_map(&object_key, &info.key, text, provenance.as_ref())
         .with_mesh_selection(resolution.mesh.as_ref().map(EffectiveMesh::selection));
     let base_objects = std::iter::once(config_map).chain(peer_service).chain(added_kv_service).collect();
     let apply = append_rbac_objects(

@@ -30,7 +30,7 @@ async fn reconcile_recovers_previous_backends_after_restart() {
 
     let requests = requests.lock();
     let body = |suffix: &str| &requests.iter().find(|(request, _)| request.ends_with(suffix)).unwrap().1;
-    let configuration = body("/configmaps/sidecar-data")["data"]["sidecar.v1.yaml"].as_str().unwrap();
+    let configuration = body("/configmaps/sidecar-data")["data"]["sidecar.v8.yaml"].as_str().unwrap();
     assert!(configuration.contains("10.0.0.9:80") && !configuration.contains("typo"), "{configuration}");
     let conditions = body("/sidecarpolicies/data/status")["status"]["conditions"].to_string();
     assert!(
@@ -254,7 +254,7 @@ fn owned_object() -> OwnedObjectInfo {
         uid: "u".to_owned(),
         digest: Default::default(),
         identity_bundle_digest: None,
-        config_hashes: Default::default(),
+        config_hash: None,
         mesh: None,
         store: None,
     }

@@ -18,9 +18,7 @@ use operator_diagnosis::sidecars;
 use operator_injection::{
     index::{ConfigSyncState, Index, ObjectKey, SidecarReports, SidecarSyncStatus},
     inject::mesh::PodMesh,
-    sidecar_report::{
-        DesiredConfig, Impairment, OLD_SIDECAR_PROBLEM, ReportedConfigState, SidecarMesh, SidecarReport,
-    },
+    sidecar_report::{DesiredConfig, Impairment, MeshSummary, ReportedConfigState, SidecarReport},
 };
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -47,7 +45,7 @@ const FULL_POLL_INTERVAL: Duration = Duration::from_secs(300);
 const SHORT_POLL_INTERVAL: Duration = Duration::from_secs(50);
 
 /// A sidecar's status and, if its pod is meshed and it reported that too, the state of its mesh.
-type PollResult = (SidecarReport, Option<SidecarMesh>);
+type PollResult = (SidecarReport, Option<MeshSummary>);
 
 /// The meshed pods of a policy, and the rules that their reports are compared with.
 struct MeshedPods {
@@ -127,8 +125,6 @@ impl StatusPoller {
                 }
                 let (report, mesh) = reports.remove(&uid).unzip();
                 let mesh = mesh.flatten();
-                let old_sidecar = (mesh == Some(SidecarMesh::Unsupported))
-                    .then(|| Impairment { text: OLD_SIDECAR_PROBLEM.to_owned(), lacks_identity: false });
                 let has_responded = report.is_some();
                 let pod_state = pod_states.get(&uid);
                 let exit = pod_state.and_then(|state| state.sidecar_exit.as_ref());
@@ -154,7 +150,7 @@ impl StatusPoller {
                     SidecarSyncStatus {
                         pod,
                         state,
-                        problem: exit.or(report.and_then(|report| report.impairment())).or(old_sidecar),
+                        problem: exit.or(report.and_then(|report| report.impairment())),
                         mesh,
                         address,
                         state_since: since,
@@ -209,7 +205,7 @@ async fn poll_sidecar(address: SocketAddr, access: Option<&MeshAccess>) -> Optio
     let Some(access) = access.filter(|_| !report.is_starting()) else { return Some((report, None)) };
     let mesh =
         timeout(RESPONSE_TIMEOUT, sidecars::query_mesh_direct(address)).await.ok().and_then(Result::ok);
-    Some((report, mesh.map(|mesh| SidecarMesh::new(mesh.as_ref(), access))))
+    Some((report, mesh.flatten().map(|mesh| MeshSummary::new(&mesh, access))))
 }
 
 /// Returns a sidecar's new state and the time from which its propagation timeout is measured.

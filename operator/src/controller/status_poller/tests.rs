@@ -23,16 +23,15 @@ fn client() -> Client {
     Client::new(server, "default")
 }
 
-/// Stores a ConfigMap with these configuration versions in the index.
-fn apply_config(index: &Index, versions: &[&str]) -> DesiredConfig {
-    let versions: Vec<String> = versions.iter().map(|version| (*version).to_owned()).collect();
-    let desired = DesiredConfig::new(1, &versions);
+/// Stores a ConfigMap with this configuration in the index.
+fn apply_config(index: &Index, text: &str) -> DesiredConfig {
+    let desired = DesiredConfig::new(1, text);
     let info = OwnedObjectInfo {
         policy: ObjectKey::new("a", "data"),
         uid: "u".to_owned(),
         digest: Default::default(),
         identity_bundle_digest: None,
-        config_hashes: desired.hashes.clone(),
+        config_hash: desired.hash.clone(),
         mesh: None,
         store: None,
     };
@@ -97,15 +96,14 @@ fn states(index: &Index, policy: &ObjectKey) -> Vec<(String, ConfigSyncState)> {
 }
 
 #[tokio::test]
-async fn polls_status_and_legacy_metrics_endpoints() {
+async fn polls_status_of_each_sidecar() {
     let (index, policy) = index_with_pods(&[1, 2, 3]);
-    let desired = apply_config(&index, &["new"]);
-    let hash = desired.hashes.first().unwrap().clone();
+    let desired = apply_config(&index, "new");
+    let hash = desired.hash.unwrap();
     let rejecting = json!({"hash": "0", "refused": [{"hash": hash, "problems": ["port 80 is taken"]}]});
     let [first, second] = two_listeners().await;
     let port = serve_at(first, Router::new().route("/status", get(async move || rejecting.to_string())));
-    let metrics = "sidecar_config_last_reload_success 1\nsidecar_config_generation 1\n";
-    serve_at(second, Router::new().route("/metrics", get(async move || metrics)));
+    serve_at(second, Router::new().route("/status", get(async move || json!({"hash": hash}).to_string())));
 
     let status_poller = StatusPoller { client: client(), port };
     let next = status_poller.poll(&policy, &index).await.unwrap();
@@ -121,10 +119,10 @@ async fn polls_mesh_report_of_meshed_pods() {
     let (index, policy) = index_with_pods(&[1, 2]);
     for pod in ["1", "2"] {
         let annotations =
-            [("sidecar.io/injected-policy", "data"), ("sidecar.io/mesh", r#"{"capture":"Filtered"}"#)];
+            [("sidecar.io/injected-policy", "data"), ("sidecar.io/mesh", r#"{"capture":"Transparent"}"#)];
         testing::add_pod(&index, "a", pod, &annotations);
     }
-    let status = json!({"hash": apply_config(&index, &["new"]).hashes.first()}).to_string();
+    let status = json!({"hash": apply_config(&index, "new").hash}).to_string();
     let old = Router::new().route("/status", get(async move || status));
     let [first, second] = two_listeners().await;
     let port = serve_at(first, old.clone().route("/mesh", get(async || r#"{"mode":"Strict"}"#)));
@@ -138,15 +136,14 @@ async fn polls_mesh_report_of_meshed_pods() {
         mode: crds::settings::MeshMode::Strict,
         ..Default::default()
     };
-    assert_eq!((&new.mesh, &new.problem), (&Some(SidecarMesh::Active(summary)), &None));
-    assert_eq!(old.mesh, Some(SidecarMesh::Unsupported));
-    assert_eq!(old.problem.as_ref().unwrap().text, OLD_SIDECAR_PROBLEM);
+    assert_eq!((&new.mesh, &new.problem), (&Some(summary), &None));
+    assert_eq!(old.mesh, None);
 }
 
 #[tokio::test]
 async fn polls_starting_sidecar_again() {
     let (index, policy) = index_with_pods(&[1]);
-    let hash = apply_config(&index, &["new"]).hashes.pop_first().unwrap();
+    let hash = apply_config(&index, "new").hash.unwrap();
     let starting = json!({"hash": hash, "starting": true, "remarks": ["waiting for a certificate"]});
     let port = serve(Router::new().route("/status", get(async move || starting.to_string()))).await;
     let next = StatusPoller { client: client(), port }.poll(&policy, &index).await.unwrap();
@@ -162,8 +159,8 @@ async fn polls_starting_sidecar_again() {
 #[tokio::test]
 async fn skips_current_sidecar_until_config_changes() {
     let (index, policy) = index_with_pods(&[1]);
-    let desired = apply_config(&index, &["new"]);
-    let status = json!({"hash": desired.hashes.first()}).to_string();
+    let desired = apply_config(&index, "new");
+    let status = json!({"hash": desired.hash}).to_string();
     let port = serve(Router::new().route("/status", get(async move || status))).await;
     let status_poller = StatusPoller { client: client(), port };
     let next = status_poller.poll(&policy, &index).await.unwrap().unwrap();
@@ -173,7 +170,7 @@ async fn skips_current_sidecar_until_config_changes() {
     let unreachable = StatusPoller { client: client(), port: serve(Router::new()).await };
     unreachable.poll(&policy, &index).await.unwrap();
     assert_eq!(states(&index, &policy)[0].1, ConfigSyncState::Current);
-    apply_config(&index, &["newer"]);
+    apply_config(&index, "newer");
     unreachable.poll(&policy, &index).await.unwrap();
     assert_eq!(states(&index, &policy)[0].1, ConfigSyncState::Pending);
     assert!(!index.sidecar_reports.get(&policy).unwrap().propagation_complete);
@@ -186,7 +183,7 @@ async fn skips_current_sidecar_until_config_changes() {
 #[tokio::test]
 async fn ignores_non_sidecar_response() {
     let (index, policy) = index_with_pods(&[1]);
-    apply_config(&index, &["new"]);
+    apply_config(&index, "new");
     let error = Router::new().fallback(async || (StatusCode::INTERNAL_SERVER_ERROR, "no"));
     for router in [error, Router::new().fallback(async || "<html>")] {
         let status_poller = StatusPoller { client: client(), port: serve(router).await };
@@ -207,8 +204,8 @@ async fn pending_ends_at_propagation_timeout() {
     };
     let pending = sync_status(ConfigSyncState::Pending);
     let current = sync_status(ConfigSyncState::Current);
-    let desired = DesiredConfig::new(2, []);
-    let behind = SidecarReport::Metrics { generation: 1, last_reload_success: true };
+    let desired = DesiredConfig::new(2, "new");
+    let behind = SidecarReport(Default::default());
     for (after, outdated_state, unresponsive_state) in [
         (PROPAGATION_TIMEOUT - MIN_POLL_INTERVAL, ConfigSyncState::Pending, ConfigSyncState::Pending),
         (PROPAGATION_TIMEOUT, ConfigSyncState::Outdated, ConfigSyncState::Unresponsive),
@@ -253,14 +250,14 @@ async fn refreshes_ip_of_unresponsive_sidecar() {
         std::future::ready(Ok::<_, Infallible>(Response::new(Body::from(list.to_string().into_bytes()))))
     });
     let (index, policy) = index_with_pods(&[1]);
-    let desired = apply_config(&index, &["new"]);
-    let status = json!({"hash": desired.hashes.first()}).to_string();
+    let desired = apply_config(&index, "new");
+    let status = json!({"hash": desired.hash}).to_string();
     let port = serve(Router::new().route("/status", get(async move || status))).await;
     let status_poller = StatusPoller { client: Client::new(server, "default"), port };
     status_poller.poll(&policy, &index).await.unwrap();
     status_poller.poll(&policy, &index).await.unwrap();
     assert_eq!(*lookups.lock().unwrap(), 0, "the cached IP still responds");
-    apply_config(&index, &["newer"]);
+    apply_config(&index, "newer");
     let unreachable = StatusPoller { port: serve(Router::new()).await, ..status_poller };
     unreachable.poll(&policy, &index).await.unwrap();
     assert_eq!(*lookups.lock().unwrap(), 0);
@@ -278,7 +275,7 @@ async fn refreshes_ip_after_persistent_hash_mismatch() {
         std::future::ready(Ok::<_, Infallible>(Response::new(Body::from(list.to_string().into_bytes()))))
     });
     let (index, policy) = index_with_pods(&[1]);
-    apply_config(&index, &["new"]);
+    apply_config(&index, "new");
     let port =
         serve(Router::new().route("/status", get(async || json!({"hash": "other"}).to_string()))).await;
     let status_poller = StatusPoller { client: Client::new(server, "default"), port };
@@ -302,7 +299,7 @@ async fn uses_label_selector_if_all_pods_labeled() {
     });
     let status_poller = StatusPoller { client: Client::new(server, "default"), port: 1 };
     let (index, policy) = index_with_pods(&[]);
-    apply_config(&index, &["new"]);
+    apply_config(&index, "new");
     let injected = [("sidecar.io/injected-policy", "data")];
     for labels in [vec![("sidecar.io/kv-group", "data")], vec![]] {
         let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -323,7 +320,7 @@ async fn sidecar_that_never_started_is_not_unreachable() {
     {
         let (index, policy) = index_with_pods(&[]);
         testing::add_pod(&index, "a", "web", &[("sidecar.io/injected-policy", "data")]);
-        let desired = apply_config(&index, &["new"]);
+        let desired = apply_config(&index, "new");
         let status = json!({"initContainerStatuses": [{"name": "sidecar", "state": {container: {}}}]});
         let pods = json!({"metadata": {}, "items": [{"metadata": {"uid": "web"}, "status": status}]});
         let poller = StatusPoller::new(testing::mock_api_server(vec![("/api/v1/namespaces/a/pods", pods)]).0);

@@ -1,7 +1,6 @@
-//! The mesh's traffic for the operator's pages. The sidecars are polled only while someone requests a page,
+//! The mesh's traffic for the operator's dashboard. The sidecars are polled only while someone requests a page,
 //! and all viewers share one poll.
 
-mod render;
 #[cfg(test)]
 mod tests;
 
@@ -11,7 +10,6 @@ use crds::names::{ADMIN_PORT, annotations};
 use futures::{FutureExt, future::BoxFuture};
 use k8s_openapi::jiff::Timestamp;
 use kube::{Api, Client, api::ListParams};
-use maud::{Markup, html};
 use operator_diagnosis::{
     dashboard::{DashboardSource, PageContext, Snapshot},
     diagnosis::diagnose,
@@ -50,7 +48,6 @@ type TimedPoll = (Instant, Arc<MeshTraffic>);
 /// The result of a poll.
 #[derive(Default)]
 pub(super) struct MeshTraffic {
-    tables: Markup,
     snapshots: BTreeMap<String, Arc<Snapshot>>,
     error: Option<String>,
 }
@@ -64,14 +61,6 @@ impl ServiceGraph {
         poll: impl Fn() -> BoxFuture<'static, MeshTraffic> + Send + Sync + 'static,
     ) -> Arc<Self> {
         Arc::new(Self { poll: Box::new(poll), latest: Arc::default(), running_poll: Mutex::default() })
-    }
-
-    pub(super) fn render(&self) -> Markup {
-        match self.latest().as_deref() {
-            None => html! { p .faint { "Looking for mesh traffic…" } },
-            Some(MeshTraffic { error: Some(error), .. }) => html! { h2 { "Mesh" } p .bad { (error) } },
-            Some(traffic) => traffic.tables.clone(),
-        }
     }
 
     /// Returns the latest traffic without waiting, and starts a poll if one is due.
@@ -118,22 +107,18 @@ impl DashboardSource for ServiceGraph {
 }
 
 impl MeshTraffic {
-    fn new(survey: &MeshSurvey, omitted_namespaces: usize) -> Self {
+    fn new(survey: &MeshSurvey) -> Self {
         let edges = fold_edges(&merge_edges(survey));
         // Viewers are not authenticated, so they get no details.
         let problems = diagnose(survey, &edges, None, Timestamp::now());
         let snapshot =
             |name: String| (name.clone(), Arc::new(Snapshot::new(&name, survey, &edges, None, &problems)));
-        Self {
-            tables: render::render_tables(survey, &edges, omitted_namespaces),
-            snapshots: survey.meshed_namespaces().into_iter().map(snapshot).collect(),
-            error: None,
-        }
+        Self { snapshots: survey.meshed_namespaces().into_iter().map(snapshot).collect(), error: None }
     }
 }
 
 async fn poll(client: Client, index: Arc<Index>) -> MeshTraffic {
-    let (namespaces, omitted) = select_namespaces(&index);
+    let namespaces = select_namespaces(&index);
     let mut survey = MeshSurvey::default();
     let listed = timeout(TIME_LIMIT, list_objects(&client, &index, &namespaces, &mut survey)).await;
     let error = listed.map_or(Some("timed out".to_owned()), |result| Some(format_error(&result.err()?)));
@@ -155,28 +140,27 @@ async fn poll(client: Client, index: Arc<Index>) -> MeshTraffic {
     survey.explain_silence(Timestamp::now());
     survey.find_outside_callers(&client).await;
     // A large mesh must not delay admissions, which share the runtime's two threads.
-    tokio::task::spawn_blocking(move || MeshTraffic::new(&survey, omitted)).await.unwrap_or_default()
+    tokio::task::spawn_blocking(move || MeshTraffic::new(&survey)).await.unwrap_or_default()
 }
 
-/// Returns the meshed namespaces that fit the limits, and the number of the others.
-fn select_namespaces(index: &Index) -> (Vec<String>, usize) {
+/// Returns the meshed namespaces that fit the limits.
+fn select_namespaces(index: &Index) -> Vec<String> {
     let mut namespaces = index.pods.namespaces();
     namespaces.sort();
     let mut selected = Vec::new();
-    let mut omitted = 0;
     let mut total_pods = 0;
     for namespace in namespaces {
         let pods = index.pods.values_in(&namespace);
         match pods.iter().filter(|pod| pod.annotations.contains_key(annotations::MESH)).count() {
             0 => {}
-            count if selected.len() == MAX_NAMESPACES || total_pods + count > MAX_PODS => omitted += 1,
+            count if selected.len() == MAX_NAMESPACES || total_pods + count > MAX_PODS => {}
             count => {
                 total_pods += count;
                 selected.push(namespace);
             }
         }
     }
-    (selected, omitted)
+    selected
 }
 
 async fn list_objects(

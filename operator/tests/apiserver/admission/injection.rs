@@ -34,9 +34,7 @@ async fn injects_pod_with_controllers_config() -> Result<()> {
     testkit::injected_sidecar(&stored)?;
 
     let config_map = ns.api::<ConfigMap>().get(&names::policy_object_name("web")).await?;
-    let config = config_map
-        .data
-        .and_then(|mut data| data.remove(&names::config_key(crds::config::BASE_CONFIG_VERSION)));
+    let config = config_map.data.and_then(|mut data| data.remove(names::CONFIG_KEY));
     ensure!(config.context("no configuration")?.contains("10.9.0.1:9000"));
     let volumes = serde_json::to_string(&stored.spec.and_then(|spec| spec.volumes))?;
     ensure!(

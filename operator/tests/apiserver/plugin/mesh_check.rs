@@ -12,7 +12,7 @@ fn policy(spec: &Value) -> Value {
     json!({"apiVersion": "sidecar.io/v1alpha1", "kind": "SidecarPolicy", "metadata": {"name": "mesh"}, "spec": spec})
 }
 
-/// Creates a mesh with the pod `web`, which has a port clash, and the filtered pod `vault`. The Service `cart`
+/// Creates a mesh with the pod `web`, which has a port clash, and the redirected pod `vault`. The Service `cart`
 /// selects a pod without a sidecar, and a NetworkPolicy blocks the tunnel of `web`.
 async fn setup() -> Result<Workstation> {
     let workstation = Workstation::new().await?;
@@ -27,7 +27,7 @@ async fn setup() -> Result<Workstation> {
     workstation.create(&[
         policy(&json!({"mesh": {}})),
         meshed("web", "HostsFile", clash),
-        meshed("vault", "Filtered", ""),
+        meshed("vault", "Transparent", ""),
         pod(&json!({"name": "cart", "labels": {"app": "cart"}})),
         json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": "cart"},
@@ -59,11 +59,7 @@ async fn commands_describe_mesh() -> Result<()> {
         "NetworkPolicy lock blocks port 15472 in the ingress of web",
     ];
     assert_prints(&workstation, "sidecar check -n $NS", &findings)?;
-    assert_prints(
-        &workstation,
-        "sidecar status -n $NS",
-        &["mesh: Redirect, plaintext ports closed", "mesh: HostsFile"],
-    )?;
+    assert_prints(&workstation, "sidecar status -n $NS", &["mesh: Redirect", "mesh: HostsFile"])?;
     assert_prints(
         &workstation,
         "sidecar explain web -n $NS",
@@ -84,7 +80,7 @@ async fn proposed_change_names_affected_pods() -> Result<()> {
     ];
     for (spec, expected) in [
         (json!({"mesh": strict}), &strict_findings[..]),
-        (json!({}), &["BAD", "mesh is removed, but pod vault will keep its filter"]),
+        (json!({}), &["note", "mesh is removed: pod"]),
         (json!({"mesh": {}}), &["is valid"]),
     ] {
         fs::write(workstation.path("policy.json"), policy(&spec).to_string())?;

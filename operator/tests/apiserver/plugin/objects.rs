@@ -125,7 +125,6 @@ async fn exit_code_of_sidecar_selects_advice() -> Result<()> {
         ("kv get web-b a", 4, "the pod has no store on port 7070"),
         ("kv export web-b", 2, "restart the pod"),
         ("kv get web-b a", 1, "any wording"),
-        ("log web-b --level debug", 2, "restart the pod"),
         ("log web-b --level debug", 1, "any wording"),
     ] {
         write_script(&workstation, "kubectl", &format!("#!/bin/sh\necho any wording >&2\nexit {code}\n"))?;

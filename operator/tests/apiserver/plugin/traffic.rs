@@ -46,13 +46,13 @@ impl Shop {
     /// Replaces `kubectl exec` with a tap that prints three requests, and then runs `next`, in a loop.
     fn mock_tap(&self, next: &str) -> Result<()> {
         let requests = [
-            ("/items/1?a=b", None),
-            ("/items/22", None),
-            ("/hipstershop.CheckoutService/PlaceOrder", Some("INTERNAL")),
+            ("/items/1?a=b", None, "Success"),
+            ("/items/22", None, "Success"),
+            ("/hipstershop.CheckoutService/PlaceOrder", Some("INTERNAL"), "ServerError"),
         ];
-        let lines = requests.map(|(path, grpc_status)| json!({
+        let lines = requests.map(|(path, grpc_status, outcome)| json!({
             "time": "2026-11-22T05:30:00.123Z", "listener": "mesh:shop/checkout:80", "method": "POST", "path": path,
-            "status": 200, "grpcStatus": grpc_status, "durationSeconds": 0.002, "backend": "10.0.0.2:80",
+            "status": 200, "grpcStatus": grpc_status, "outcome": outcome, "durationSeconds": 0.002, "backend": "10.0.0.2:80",
         }).to_string());
         let script = format!(
             "#!/bin/sh\necho \"$@\" >&2; echo tap started\nwhile echo '{}'; do {next}; done",
@@ -67,7 +67,7 @@ fn respond(path: &str, scrapes: &AtomicU64) -> String {
     let edge = |direction, peer: &str, service: &str, transport| {
         json!({
             "direction": direction, "peer": peer, "service": format!("shop/{service}"), "port": 80, "protocol": "Http",
-            "transport": transport, "requests": 60, "failures": 6,
+            "transport": transport, "requests": 60, "failures": 6, "outcomes": {"serverError": 6},
         })
     };
     let body = match path.rsplit("/shop/").next().unwrap_or_default() {
@@ -110,7 +110,7 @@ fn pod(app: &str, host: u8) -> Value {
     })
 }
 
-/// Adds eight requests per scrape, which take 0.5 to 1 ms. Two of them fail.
+/// Adds eight requests per scrape, which take 0.7 to 1 ms. Two of them fail.
 fn metrics(scrapes: u64) -> String {
     let edge = r#"direction="Outbound",peer="shop/checkout",service="shop/checkout",port="80",protocol="Http",transport="Tls""#;
     let requests = 100 + 8 * scrapes;
@@ -118,9 +118,11 @@ fn metrics(scrapes: u64) -> String {
     format!(
         r#"sidecar_mesh_requests_total{{{edge}}} {requests}
 sidecar_mesh_failures_total{{{edge}}} {failures}
+sidecar_mesh_outcomes_total{{outcome="ServerError",{edge}}} {failures}
 sidecar_mesh_request_duration_seconds_bucket{{le="0.0005",{edge}}} 100
+sidecar_mesh_request_duration_seconds_bucket{{le="0.0007",{edge}}} 100
 sidecar_mesh_request_duration_seconds_bucket{{le="0.001",{edge}}} {requests}
-sidecar_mesh_request_duration_seconds_bucket{{le="0.0025",{edge}}} {requests}
+sidecar_mesh_request_duration_seconds_bucket{{le="0.0016",{edge}}} {requests}
 sidecar_http_cache_requests_total{{listener="s3",result="Hit"}} 1
 # EOF
 "#
@@ -151,7 +153,10 @@ async fn stat_lists_objects_of_a_type() -> Result<()> {
 async fn window_counts_only_its_own_calls() -> Result<()> {
     let rows = Shop::start().await?.items("stat --window 1s")?;
     let row = &rows[0];
-    assert_eq!(json!([row["requests"], row["successRate"], row["p50Seconds"]]), json!([8, 0.75, 0.00076]));
+    assert_eq!(
+        json!([row["requests"], row["successRate"], row["p50Seconds"]]),
+        json!([8, 0.75, 0.0008500000000000001])
+    );
     assert_eq!(rows[1]["requests"], 0);
     Ok(())
 }

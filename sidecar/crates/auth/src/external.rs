@@ -18,7 +18,7 @@ use sidecar_http_types::{
     message::{CLIENT_ID_HEADER, is_equivalent_header_name},
     reply::{HTML_CONTENT_TYPE, LocalReply, Rejection, TEXT_CONTENT_TYPE},
 };
-use sidecar_net::remote::{PooledEndpoint, RequestSpec};
+use sidecar_net::remote::{RemoteEndpoint, RequestSpec};
 use tokio::runtime::Handle;
 
 use super::{AuthCheck, AuthContext, AuthDecision, AuthMethod, AuthorizedClient, jwt::JwksRegistry};
@@ -65,7 +65,7 @@ const UNAVAILABLE_MESSAGE: &str =
 #[derive(Debug)]
 pub(super) struct ExtAuthzClient {
     pub(super) settings: Arc<ExternalAuth>,
-    remote: Arc<PooledEndpoint>,
+    remote: Arc<RemoteEndpoint>,
     /// Headers to copy from the service's response to the upstream request.
     pub(super) forwarded_headers: Vec<String>,
     control_runtime: Handle,
@@ -80,7 +80,7 @@ impl ExtAuthzClient {
         let remote = key_sets.http_client(settings.url.clone(), settings.tls.as_ref())?;
         Ok(Self {
             settings: Arc::new(settings.clone()),
-            remote: Arc::new(PooledEndpoint::new(remote)),
+            remote: Arc::new(remote.with_pool()),
             forwarded_headers: settings.response_headers.clone(),
             control_runtime,
             failing: AtomicBool::new(false),

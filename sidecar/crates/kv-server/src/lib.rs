@@ -12,7 +12,6 @@ pub mod files;
 pub mod fuzzing;
 mod journal;
 mod local;
-mod log_limiter;
 mod logins;
 mod metrics;
 mod peers;

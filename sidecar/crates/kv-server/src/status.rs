@@ -18,9 +18,7 @@ pub struct KvStatus {
     /// Memory used by keys and values.
     pub used_bytes: usize,
     pub max_bytes: usize,
-    /// Memory used by tombstones, which are kept until all peers have seen the deletion. Older releases omit
-    /// this field.
-    #[serde(default)]
+    /// Memory used by tombstones, which are kept until all peers have seen the deletion.
     pub tombstone_bytes: usize,
     /// A counter that increases with every change to the store. Clients pass it to `/changes`.
     pub revision: u64,
@@ -29,8 +27,7 @@ pub struct KvStatus {
     pub staleness_seconds: Option<f64>,
     /// Local writes that no peer has acknowledged.
     pub unshared_writes: usize,
-    /// Why the store is full or cut off, and the fix. Older releases omit this field.
-    #[serde(default)]
+    /// Why the store is full or cut off, and the fix.
     pub problems: Vec<SidecarProblem>,
 }
 
@@ -47,8 +44,7 @@ pub struct PeerStatus {
     /// Largest offset of a peer's clock from this store's; negative if the peer is behind.
     pub clock_skew_seconds: f64,
     /// Seconds by which the peer group's logical clock is ahead of this store's wall clock. A few seconds are
-    /// normal after a restart. More means that some store had a wrong clock. Older releases omit this field.
-    #[serde(default)]
+    /// normal after a restart. More means that some store had a wrong clock.
     pub clock_lead_seconds: f64,
 }
 
@@ -175,10 +171,10 @@ mod tests {
     #[test]
     fn omits_agreement_without_connected_peers() {
         let text = |connected: usize| {
-            let peers = serde_json::json!({"known": 2, "connected": connected, "agreeing": 1.0, "clockSkewSeconds": 0.0});
+            let peers = serde_json::json!({"known": 2, "connected": connected, "agreeing": 1.0, "clockSkewSeconds": 0.0, "clockLeadSeconds": 0.0});
             let status = serde_json::json!({
                 "group": "a", "state": "Synced", "keys": 1, "usedBytes": 1, "maxBytes": 100, "revision": 1, "peers": peers,
-                "stalenessSeconds": null, "unsharedWrites": 0,
+                "stalenessSeconds": null, "unsharedWrites": 0, "tombstoneBytes": 0, "problems": [],
             });
             serde_json::from_value::<KvStatus>(status).unwrap().to_string()
         };

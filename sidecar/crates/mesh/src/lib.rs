@@ -130,6 +130,11 @@ impl Mesh {
         self.tasks.push(AbortOnDropHandle::new(tokio::spawn(updater.run(sources, sender))));
     }
 
+    /// Returns the directory that was last applied.
+    pub fn config(&self) -> Arc<config::Mesh> {
+        Arc::clone(&self.state.directory().config)
+    }
+
     /// Applies a new directory. Without `config`, the pod's traffic is passed through and its tunnel stays
     /// open, because other sidecars never downgrade a pod.
     pub fn apply(&self, config: Option<&config::Mesh>, operator: Option<&HttpUrl>) {

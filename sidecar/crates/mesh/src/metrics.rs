@@ -101,7 +101,7 @@ impl Collector for EdgeCollector {
             encode_family(&mut encoder, metric, labels.iter().zip(counts))?;
         }
         let outcomes = labels.iter().zip(&edges).flat_map(|(labels, (edge, _))| {
-            let counts = edge.stats.outcomes.unwrap_or_default().by_outcome();
+            let counts = edge.stats.outcomes.by_outcome();
             counts.into_iter().filter(|(_, count)| *count > 0).map(move |(outcome, count)| {
                 let labels: Labels<'_> =
                     labels.iter().copied().chain([("outcome", outcome.label())]).collect();

@@ -100,7 +100,7 @@ impl MeshOptions {
     /// Returns `true` if the operator keeps the mesh for as long as this pod exists, so that a configuration
     /// without one is out of date.
     pub(super) fn needs_mesh_config(&self) -> bool {
-        matches!(self.capture, MeshCapture::Transparent | MeshCapture::Filtered)
+        self.capture == MeshCapture::Transparent
     }
 
     /// Returns `true` for the sidecar's own ports, to which no tunnel leads.
@@ -190,7 +190,7 @@ impl MeshState {
             problems.push(problem(MISSING_RULES, MISSING_RULES_FIX));
         }
         if directory.config.access != *self.access.read() {
-            let message = "only the mesh's mode and access rules are up to date";
+            let message = "only a part of the mesh's configuration is applied";
             problems.push(problem(message, "see the log for the cause"));
         }
         problems
@@ -198,7 +198,7 @@ impl MeshState {
 
     /// Returns `true` if the pod rejects plaintext calls or sends none.
     pub fn is_strict(&self) -> bool {
-        self.options.capture == MeshCapture::Filtered || self.access.read().mode == MeshMode::Strict
+        self.access.read().mode == MeshMode::Strict
     }
 
     /// Returns the namespace and name of the pod's ServiceAccount, which are empty if they are unknown.

@@ -1,7 +1,7 @@
 //! Outbound connections over TCP or Unix sockets, with optional TLS. If a server has several addresses, the
 //! first one to accept is used.
 
-use std::{io, net::IpAddr, path::Path, sync::Arc, time::Duration};
+use std::{io, iter, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use crds::{mesh::EdgeProtocol, units::Address};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -203,12 +203,19 @@ async fn connect_address(
     }
 }
 
-/// Connects to the first address that accepts. The next address is tried when the previous one fails or is
-/// slow to respond (Happy Eyeballs, RFC 8305).
+/// Connects to the first address that accepts.
 async fn connect_any(target: ConnectTarget<'_>, probe_only: bool) -> io::Result<Connected> {
-    let mut remaining = target.alternate_addresses.iter();
+    let addresses = iter::once(target.address).chain(target.alternate_addresses);
+    let attempts = addresses.map(|address| connect_address(address, target, probe_only)).collect();
+    first_to_connect(attempts).await
+}
+
+/// Returns the first connection that opens, or the last error. The next attempt starts when the previous one fails
+/// or is slow to respond (Happy Eyeballs, RFC 8305).
+pub(crate) async fn first_to_connect<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) -> io::Result<T> {
+    let mut remaining = attempts.into_iter();
     let mut attempts = FuturesUnordered::new();
-    attempts.push(connect_address(target.address, target, probe_only));
+    attempts.push(remaining.next().ok_or_else(|| io::Error::other("the name has no address"))?);
     loop {
         let last_error = tokio::select! {
             biased;
@@ -219,7 +226,7 @@ async fn connect_any(target: ConnectTarget<'_>, probe_only: bool) -> io::Result<
             () = sleep(CONNECTION_ATTEMPT_DELAY), if remaining.len() > 0 => None,
         };
         match (remaining.next(), last_error) {
-            (Some(next), _) => attempts.push(connect_address(next, target, probe_only)),
+            (Some(next), _) => attempts.push(next),
             (None, Some(error)) if attempts.is_empty() => return Err(error),
             (None, _) => {}
         }

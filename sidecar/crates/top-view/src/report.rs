@@ -111,10 +111,10 @@ pub struct TrafficStats {
     /// For a listener: 5xx responses, requests that were abandoned, denied or broken off, failed connections and
     /// dropped datagrams. For a backend: 5xx responses and connect failures.
     pub failures: CounterStats,
-    /// Requests that got a 4xx status. Only for HTTP listeners and the totals, and not for an older sidecar.
+    /// Requests that got a 4xx status. Only for HTTP listeners and the totals.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_errors: Option<CounterStats>,
-    /// How the calls since the previous snapshot ended. Not for the totals, nor for an older sidecar.
+    /// How the calls since the previous snapshot ended. Not for the totals.
     #[serde(skip)]
     pub outcomes: Option<OutcomeCounts>,
     /// Requests that were retried after a backend failure.

@@ -1,5 +1,5 @@
-//! Groups the samples of one scrape by listener, site and backend. A metric that an older or newer sidecar
-//! lacks is treated as zero or unknown, never as an error.
+//! Groups the samples of one scrape by listener, site and backend. A metric that is
+//! absent is treated as zero or unknown, never as an error.
 
 use std::collections::HashMap;
 
@@ -50,7 +50,7 @@ pub(super) struct ListenerSnapshot {
     /// Responses that the sidecar produced without contacting a backend.
     pub(super) local_replies: u64,
     pub(super) proxy_failures: u64,
-    /// `None` for an older sidecar.
+    /// `None` before the first call.
     pub(super) outcomes: Option<OutcomeCounts>,
     pub(super) latency_buckets: HistogramBuckets,
     /// `None` if the listener has no cache.
@@ -79,7 +79,7 @@ pub(super) struct BackendSnapshot {
     pub(super) ejected: bool,
     pub(super) in_flight: u64,
     pub(super) responses: u64,
-    /// `None` before the first call, and for an older sidecar.
+    /// `None` before the first call.
     pub(super) outcomes: Option<OutcomeCounts>,
     /// Number of 5xx responses.
     pub(super) server_errors: u64,

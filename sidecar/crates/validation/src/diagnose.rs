@@ -8,8 +8,12 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{
-    InvalidConfig, Problem, file_items, lines::LineIndex, listeners::ListenerSet, rules,
-    schema_check::SchemaFindings, sockets, sources,
+    InvalidConfig, Problem, file_items,
+    lines::LineIndex,
+    listeners::ListenerSet,
+    rules,
+    schema_check::{MAX_PROBLEMS, SchemaFindings},
+    sockets, sources,
 };
 
 /// Diagnoses valid YAML that does not deserialize as a configuration. Listeners that do deserialize are still
@@ -61,13 +65,10 @@ pub(super) fn merge_into_invalid_config(
     mut problems: Vec<Problem>,
     findings: SchemaFindings,
 ) -> InvalidConfig {
-    let SchemaFindings {
-        problems: schema_problems,
-        unknown_fields: mut warnings,
-        unknown_security_fields: security_warnings,
-    } = findings;
+    let SchemaFindings { problems: schema_problems, custom_fields: mut warnings, unknown_fields } = findings;
+    // An unknown field may be the cause of the other problems.
+    problems.splice(..0, unknown_fields.into_iter().take(MAX_PROBLEMS));
     problems.extend(schema_problems);
-    warnings.extend(security_warnings);
     let lines = LineIndex::parse(text);
     problems.extend(lines.duplicate_key().cloned());
     lines.assign_lines(&mut problems);

@@ -6,6 +6,7 @@
 //! which may be newer than the sidecar, an unknown field is only a warning.
 
 mod acme;
+mod blocked_parts;
 mod cache;
 mod common;
 mod diagnose;
@@ -36,6 +37,7 @@ mod unknown;
 mod validator;
 mod yaml;
 
+pub use blocked_parts::part_path;
 pub use file_items::find_latent_template_errors;
 pub use ineffective::{empty_feature_warning, find_ineffective_settings};
 pub use kv::{KV_PEERS_DISPLAY_NAME, KV_REDIS_DISPLAY_NAME, KV_STORE_DISPLAY_NAME};

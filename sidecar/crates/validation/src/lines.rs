@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use crds::json_pointer;
 use granit_parser::{Event, Parser, options};
 
 use super::{Problem, yaml::MERGE_KEY};
@@ -18,6 +19,8 @@ const NO_ANCHOR: usize = 0;
 pub struct LineIndex {
     /// Node 0 is the document root. An alias refers to the node of its anchor.
     nodes: Vec<Node>,
+    /// The line where the root starts, after any comments.
+    root_line: Option<usize>,
     /// The first duplicate key in any mapping.
     duplicate_key: Option<Problem>,
     /// Top-level fields that contain an anchor referenced from another top-level field.
@@ -71,19 +74,28 @@ impl LineIndex {
         self.top_level_keys_with_used_anchors.contains(field)
     }
 
-    /// Returns the line of a field, or of its nearest ancestor that exists.
+    /// Returns the line of the field at a JSON pointer, or of its nearest ancestor that exists.
+    pub fn find_pointer_line(&self, pointer: &str) -> Option<usize> {
+        self.follow(pointer.split('/').skip(1).map(json_pointer::unescape)).or(self.root_line)
+    }
+
+    /// Returns the line of a field such as `http[0].port`, or of its nearest ancestor below the root.
     fn find_line(&self, path: &str) -> Option<usize> {
+        self.follow(path.split(['.', '[', ']']).filter(|step| !step.is_empty()))
+    }
+
+    /// Follows keys and list indexes from the root, and returns the line of the last one that exists.
+    fn follow(&self, steps: impl Iterator<Item = impl AsRef<str>>) -> Option<usize> {
         let mut node = 0;
         let mut line = None;
-        for part in path.split('.') {
-            let (name, indices) = part.split_once('[').unwrap_or((part, ""));
-            let Some(field) = self.find_field(node, name, MAX_MERGE_DEPTH) else { return line };
-            (node, line) = (field.node_index, Some(field.line));
-            for index in indices.split(['[', ']']).filter_map(|index| index.parse::<usize>().ok()) {
-                let Some(Node::Sequence(items)) = self.nodes.get(node) else { return line };
-                let Some(item) = items.get(index) else { return line };
-                (node, line) = (item.node_index, Some(item.line));
-            }
+        for step in steps {
+            let step = step.as_ref();
+            let child = match self.nodes.get(node)? {
+                Node::Sequence(items) => step.parse().ok().and_then(|index: usize| items.get(index).copied()),
+                _ => self.find_field(node, step, MAX_MERGE_DEPTH),
+            };
+            let Some(child) = child else { break };
+            (node, line) = (child.node_index, Some(child.line));
         }
         line
     }
@@ -173,6 +185,7 @@ impl LineIndexBuilder {
     fn add_node(&mut self, node: Node, anchor: usize, line: usize) -> Option<usize> {
         let index = self.lines.nodes.len();
         self.lines.nodes.push(node);
+        self.lines.root_line.get_or_insert(line);
         if anchor != NO_ANCHOR {
             self.anchors
                 .insert(anchor, Anchor { node_index: index, top_level_key: self.top_level_key.clone() });
@@ -256,5 +269,16 @@ mod tests {
             "a mapping that merges itself"
         );
         assert!(LineIndex::parse("? [a]\n: b").find_line("a").is_none());
+    }
+
+    #[test]
+    fn finds_json_pointers_in_yaml_and_json() {
+        let yaml = "# Comment\nkind: A\nlabels:\n  a.io/b: c\nitems:\n- 1\n- port: 2\n";
+        let json = "\n{\n\t\"labels\": {\n\t\t\"a.io/b\": 1},\n\t\"items\": [\n\t\t1,\n\t\t{\"port\": 2}]\n}";
+        for text in [yaml, json, &yaml.replace('\n', "\r\n")] {
+            let lines = LineIndex::parse(text);
+            let pointers = ["", "/spec", "/labels/a.io~1b", "/items/1/port", "/items/2/port"];
+            assert_eq!(pointers.map(|pointer| lines.find_pointer_line(pointer)), [2, 2, 4, 7, 5].map(Some));
+        }
     }
 }

@@ -25,11 +25,10 @@ const EXTENSION_PREFIX: &str = "x-";
 #[derive(Debug, Default)]
 pub(super) struct SchemaFindings {
     pub(super) problems: Vec<Problem>,
-    /// Unknown fields that are safe to ignore.
+    /// Unknown top-level fields of a handwritten file, which are taken for its author's own.
+    pub(super) custom_fields: Vec<Problem>,
+    /// Fields that a newer operator has added, or given a new choice.
     pub(super) unknown_fields: Vec<Problem>,
-    /// Listener fields that this sidecar does not recognize and that look security-related. A newer operator
-    /// wrote them.
-    pub(super) unknown_security_fields: Vec<Problem>,
 }
 
 /// The state of one schema check.
@@ -63,6 +62,7 @@ impl Reporter for SchemaChecker<'_> {
                 };
                 (format!("unexpected type: got {}", describe_type(value)), remedy)
             }
+            Violation::NotInEnum { .. } if !self.is_handwritten => return self.report_newer(path, "value"),
             Violation::NotInEnum { choices } => {
                 let text = value.as_str().unwrap_or_default();
                 let choices = choices.into_iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", ");
@@ -119,36 +119,27 @@ impl Reporter for SchemaChecker<'_> {
         value: &Value,
         known_fields: &Map<String, Value>,
     ) {
+        if !self.is_handwritten {
+            return self.report_newer(path, "field");
+        }
         let remedy = unknown::suggest_remedy(key, known_fields);
         let is_top_level = path == key;
-        if self.is_handwritten {
-            if is_top_level
-                && (key.starts_with(EXTENSION_PREFIX)
-                    || LineIndex::parse(self.text).has_referenced_anchor(key))
-            {
-                return;
-            }
-            if !is_top_level || unknown::is_misspelled(key, known_fields) {
-                return self.report(path, "unknown field".to_owned(), remedy);
-            }
-            if unknown::contains_security_field(key, value) {
-                let message = "unknown top-level field, which applies to no listener".to_owned();
-                let remedy = format!(
-                    "move it into the listeners that it is meant for, or rename it to \
-                     {EXTENSION_PREFIX}{key} if it is a custom field"
-                );
-                return self.report(path, message, remedy);
-            }
-        } else if path.starts_with("mesh.allow[") && path.contains(".requests[") {
-            // Ignoring a condition would admit more requests.
-            return self.report(path, "unknown field".to_owned(), remedy);
-        } else if is_listener_path(path) && unknown::is_security_field_path(path) {
-            let message = "this sidecar is too old to support the field, and ignoring it would leave the listener unprotected";
-            let remedy = "replace the pod to get a sidecar that supports it";
-            return self.findings.unknown_security_fields.push(Problem::for_field(path, message, remedy));
+        if is_top_level
+            && (key.starts_with(EXTENSION_PREFIX) || LineIndex::parse(self.text).has_referenced_anchor(key))
+        {
+            return;
         }
-        if self.findings.unknown_fields.len() < MAX_PROBLEMS {
-            self.findings.unknown_fields.push(Problem::for_field(path, "unknown field is ignored", remedy));
+        if !is_top_level || unknown::is_misspelled(key, known_fields) {
+            self.report(path, "unknown field".to_owned(), remedy);
+        } else if unknown::contains_security_field(key, value) {
+            let message = "unknown top-level field, which applies to no listener".to_owned();
+            let remedy = format!(
+                "move it into the listeners that it is meant for, or rename it to \
+                 {EXTENSION_PREFIX}{key} if it is a custom field"
+            );
+            self.report(path, message, remedy);
+        } else if self.findings.custom_fields.len() < MAX_PROBLEMS {
+            self.findings.custom_fields.push(Problem::for_field(path, "unknown field is ignored", remedy));
         }
     }
 
@@ -164,16 +155,17 @@ impl SchemaChecker<'_> {
         SchemaDialect::JsonSchema { checks_upper_bounds: self.is_handwritten }
     }
 
+    fn report_newer(&mut self, path: &str, what: &str) {
+        let message = format!("this sidecar is too old to know the {what}");
+        let remedy = "restart the pod, after updating its image if that is pinned";
+        self.findings.unknown_fields.push(Problem::for_field(path, message, remedy));
+    }
+
     fn report(&mut self, path: &str, message: String, remedy: String) {
         if self.findings.problems.len() < MAX_PROBLEMS {
             self.findings.problems.push(Problem::for_field(path, message, remedy));
         }
     }
-}
-
-/// Returns `true` if `path` is inside a listener or the key-value store.
-fn is_listener_path(path: &str) -> bool {
-    path.split(['[', '.']).next().is_some_and(|kind| ["http", "tcp", "udp", "kv"].contains(&kind))
 }
 
 /// Returns the first sentence on one line, without its period. A period inside a word, as in a URL, does not

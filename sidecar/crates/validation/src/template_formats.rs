@@ -129,8 +129,19 @@ pub(super) fn from_yaml(text: &str) -> Result<Value, Error> {
     }
     let mut document: serde_yaml::Value =
         measured.and_then(|()| serde_yaml::from_str(text)).map_err(|_| invalid())?;
-    document.apply_merge().map_err(|_| invalid())?;
+    apply_chained_merges(&mut document).map_err(|_| invalid())?;
     Ok(Serde(document).into())
+}
+
+/// Resolves merge keys from the inside out, because `apply_merge` ignores those of the mappings that it merges.
+fn apply_chained_merges(value: &mut serde_yaml::Value) -> Result<(), serde_yaml::Error> {
+    match value {
+        serde_yaml::Value::Mapping(fields) => fields.values_mut().try_for_each(apply_chained_merges)?,
+        serde_yaml::Value::Sequence(items) => items.iter_mut().try_for_each(apply_chained_merges)?,
+        serde_yaml::Value::Tagged(tagged) => apply_chained_merges(&mut tagged.value)?,
+        _ => {}
+    }
+    if value.get(super::yaml::MERGE_KEY).is_some() { value.apply_merge() } else { Ok(()) }
 }
 
 pub(super) fn b64encode(value: &Value) -> Result<String, Error> {

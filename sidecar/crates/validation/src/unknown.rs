@@ -1,4 +1,5 @@
-//! Heuristics for unknown fields: suggests the intended name, and detects fields that look security-related.
+//! Heuristics for unknown fields in a handwritten file: suggests the intended name, and detects misplaced
+//! security settings.
 
 use serde_json::{Map, Value};
 
@@ -55,19 +56,6 @@ pub(super) fn contains_security_field(key: &str, value: &Value) -> bool {
             Value::Array(items) => items.iter().any(|item| contains_security_field("", item)),
             _ => false,
         }
-}
-
-/// Returns `true` if the field is inside a security setting or a route, or looks security-related itself.
-pub(super) fn is_security_field_path(path: &str) -> bool {
-    let (parent, name) = path.rsplit_once('.').unwrap_or(("", path));
-    let is_security_section = |field: &str| {
-        let field = field.split('[').next().unwrap_or_default();
-        SECURITY_FIELDS.contains(&&*normalize_name(field))
-    };
-    // Routes determine who receives a request, so they count as security settings.
-    let is_route = |field: &str| field.starts_with("routes[");
-    parent.split('.').any(|field| is_security_section(field) || is_route(field))
-        || resembles_security_field(name)
 }
 
 fn resembles_security_field(name: &str) -> bool {

@@ -1,16 +1,17 @@
 //! Deserializes a configuration and checks all validation rules. If parsing or deserialization fails, a
 //! slower pass collects all errors with their line numbers.
 
-use std::{borrow::Cow, net::SocketAddr};
+use std::net::SocketAddr;
 
 use crds::{config::SidecarConfig, empty_settings};
+use encoding_rs::UTF_8;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    InvalidConfig, Problem, check_nesting, diagnose, empty_feature_warning, file_items,
-    find_ineffective_settings, lines::LineIndex, listeners::ListenerSet, mesh, rules, schema_check, sockets,
-    yaml,
+    InvalidConfig, Problem, blocked_parts::empty_blocked_parts, check_nesting, diagnose,
+    empty_feature_warning, file_items, find_ineffective_settings, lines::LineIndex, listeners::ListenerSet,
+    mesh, rules, schema_check, sockets, yaml,
 };
 
 /// Maximum size of a configuration in bytes, which is also the size limit of a ConfigMap.
@@ -30,9 +31,8 @@ pub struct ValidatedConfig {
     pub config: SidecarConfig,
     /// The warnings, in file order.
     pub warnings: Vec<Problem>,
-    /// Security-related fields that this sidecar does not recognize, written by a newer operator. A listener
-    /// that has one must keep its previous configuration.
-    pub unknown_security_fields: Vec<Problem>,
+    /// Fields that a newer operator has written. The part that has one must keep its previous configuration.
+    pub unknown_fields: Vec<Problem>,
 }
 
 impl Validator {
@@ -61,7 +61,7 @@ impl Validator {
             let problem = Problem::new(error.to_string(), "close the brackets that are open at this line");
             invalid_config(vec![Problem { line: Some(error.line), ..problem }])
         })?;
-        let value = match yaml::parse(text) {
+        let mut value = match yaml::parse(text) {
             Ok(value) => value,
             Err(error) => {
                 return Err(match yaml::parse_lenient(text) {
@@ -81,6 +81,11 @@ impl Validator {
             let mut problems = vec![problem];
             LineIndex::parse(text).assign_lines(&mut problems);
             return Err(invalid_config(problems));
+        }
+        let mut findings = schema_check::SchemaFindings::check(schema, text, &value);
+        if !findings.unknown_fields.is_empty() {
+            empty_blocked_parts(&mut value, &findings.unknown_fields);
+            findings.problems = schema_check::SchemaFindings::check(schema, text, &value).problems;
         }
         let Ok(config) = SidecarConfig::deserialize(&value) else {
             return Err(diagnose::diagnose_undecodable(schema, text, &value, admin));
@@ -103,12 +108,11 @@ impl Validator {
         if !self.template_errors_are_warnings {
             problems.append(&mut template_errors);
         }
-        let findings = schema_check::SchemaFindings::check(schema, text, &value);
         if !problems.is_empty() || !findings.problems.is_empty() {
             return Err(diagnose::merge_into_invalid_config(text, problems, findings));
         }
-        let mut warnings = findings.unknown_fields;
-        warnings.extend(findings.unknown_security_fields.iter().cloned());
+        let mut warnings = findings.custom_fields;
+        warnings.extend(findings.unknown_fields.iter().take(schema_check::MAX_PROBLEMS).cloned());
         warnings.extend(template_errors);
         warnings.extend(warn_about_empty_settings(value));
         // A policy's status has these warnings, with the paths that its author wrote.
@@ -130,16 +134,16 @@ impl Validator {
         if !warnings.is_empty() {
             LineIndex::parse(text).assign_lines(&mut warnings);
         }
-        Ok(ValidatedConfig { config, warnings, unknown_security_fields: findings.unknown_security_fields })
+        Ok(ValidatedConfig { config, warnings, unknown_fields: findings.unknown_fields })
     }
 
     /// Validates only the policy reference and the mesh's mode and rules, and returns a configuration that has
     /// nothing else. Returns `None` if there is no mesh, or if an error may affect its rules.
-    pub fn validate_mesh_access(&self, bytes: &[u8]) -> Option<SidecarConfig> {
+    pub fn validate_mesh_access(&self, bytes: &[u8]) -> Option<ValidatedConfig> {
         let text = decode_config_file(bytes).ok()?;
         check_nesting(&text).ok()?;
         let excerpt = mesh::extract_access(yaml::parse(&text).ok()?)?;
-        Some(self.validate(excerpt.to_string().as_bytes()).ok()?.config)
+        self.validate(excerpt.to_string().as_bytes()).ok()
     }
 }
 
@@ -154,37 +158,32 @@ fn warn_about_empty_settings(config: Value) -> Vec<Problem> {
     restrictions.chain(features.map(|path| empty_feature_warning(path.trim_start_matches("spec.")))).collect()
 }
 
-fn decode_config_file(bytes: &[u8]) -> Result<Cow<'_, str>, InvalidConfig> {
+fn decode_config_file(bytes: &[u8]) -> Result<String, InvalidConfig> {
     let file_error =
         |message: String, remedy: &str| invalid_config(vec![Problem::for_field("", message, remedy)]);
     if bytes.len() > MAX_CONFIG_BYTES {
         let message = format!("the file has {} bytes, but the limit is {MAX_CONFIG_BYTES}", bytes.len());
         return Err(file_error(message, "make it smaller"));
     }
-    let text = decode_text(bytes).map_err(|error| file_error(error, "save it as UTF-8"))?;
+    let mut bytes = bytes.to_vec();
+    // A tool that adds a final newline to a UTF-16 file from PowerShell writes only the first of its two bytes.
+    if matches!(bytes[..], [0xff, 0xfe, .., b'\n']) && bytes.len() % 2 == 1 {
+        bytes.push(0);
+    }
+    // A byte order mark, which Windows editors and shells write, overrides the encoding.
+    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed {
+        let line = text.lines().position(|line| line.contains(char::REPLACEMENT_CHARACTER));
+        let problem = Problem::new(format!("the file is not {}", encoding.name()), "save it as UTF-8");
+        return Err(invalid_config(vec![Problem { line: line.map(|index| index + 1), ..problem }]));
+    }
     if text.trim().is_empty() {
         return Err(file_error(
             "the file is empty".to_owned(),
             "add at least one listener under http, tcp or udp",
         ));
     }
-    Ok(text)
-}
-
-/// Decodes UTF-8 or UTF-16. Windows editors often write a byte order mark, and some use UTF-16.
-fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
-    let utf16 = |units: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = units.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or_default()]));
-        let text = char::decode_utf16(units).collect::<Result<String, _>>();
-        text.map(Cow::Owned).map_err(|error| format!("the file is not UTF-16: {error}"))
-    };
-    match bytes {
-        [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] | text => std::str::from_utf8(text)
-            .map(Cow::Borrowed)
-            .map_err(|error| format!("the file is not UTF-8: {error}")),
-    }
+    Ok(text.into_owned())
 }
 
 fn syntax_problem(error: &serde_yaml::Error) -> Problem {
@@ -220,7 +219,9 @@ mod tests {
             let rule = format!("{{to: [shop/a], from: [./*], ports: [http, 80], requests: [{request}]}}");
             let loads = |rest: &str| {
                 let text = format!("mesh: {{allow: [{rule}]}}\n{rest}");
-                validator.validate_mesh_access(text.as_bytes()).is_some()
+                validator
+                    .validate_mesh_access(text.as_bytes())
+                    .is_some_and(|valid| valid.unknown_fields.is_empty())
             };
             assert_eq!((loads(""), loads(policy)), (loads_by_hand, loads_from_operator), "{request}");
             assert!(!loads("default: Deny"), "a misplaced default was ignored");
@@ -241,5 +242,24 @@ mod tests {
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].to_string().contains("http[0].authentication: the key is empty"), "{warnings:?}");
         assert!(warnings[1].remedy.contains("accessLog: {}"), "{warnings:?}");
+    }
+
+    #[test]
+    fn malformed_text_is_rejected_with_its_line() {
+        for (bytes, expected) in [
+            (&b"a: 1\nb: \xe4\n"[..], "the file is not UTF-8"),
+            (b"\xff\xfea\0\n\0\0\xd8b\0", "the file is not UTF-16LE"),
+            (b"\xff\xfea\0\n\0b", "the file is not UTF-16LE"),
+            (b"\xfe\xff\0a\0\n\0", "the file is not UTF-16BE"),
+        ] {
+            let problem = &decode_config_file(bytes).unwrap_err().problems[0];
+            assert_eq!((problem.line, problem.message.as_str()), (Some(2), expected));
+            assert_eq!(problem.remedy, "save it as UTF-8");
+        }
+    }
+
+    #[test]
+    fn utf16_may_end_in_a_one_byte_newline() {
+        assert_eq!(decode_config_file(b"\xff\xfea\0\r\0\n\0\n").unwrap(), "a\r\n\n");
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 
 fn pod() -> Value {
     let arguments =
-        ["redirect", "--except-group", "15470", "--wait", "--all-tcp", "--filter", "--open", "80"];
+        ["redirect", "--except-group", "15470", "--wait", "--all-tcp", "--inbound", "--skip-port", "80"];
     let status = json!({
         "name": REDIRECT_CONTAINER, "containerID": "containerd://c0ffee", "image": "", "imageID": "",
         "ready": false, "restartCount": 0,
@@ -27,7 +27,7 @@ fn accepts_only_cgroups_of_the_pod() {
         "0::/../../kubepods-burstable-pod1111_2222.slice/cri-containerd-abc.scope",
         "4:memory:/k8s.io/c0ffee",
     ] {
-        assert_eq!(rules(pod(), cgroups).unwrap().open, [80], "{cgroups}");
+        assert_eq!(rules(pod(), cgroups).unwrap().skip_ports, [80], "{cgroups}");
     }
     assert!(matches!(rules(pod(), "0::/kubepods/pod3333-4444/abc"), Err(AgentError::ForeignProcess)));
 }

@@ -28,19 +28,14 @@ pub(super) fn filter(spec: &TableSpec<'_>) -> Vec<Rule> {
     let mut rules = vec![spec.rule().when(Meta::FromLoopback).accept()];
     rules.extend(accept_exempt_ports(spec));
     rules.push(spec.rule().syn().reset());
-    if spec.args.inbound {
-        // The application's sockets have the callers' addresses, so they would accept these stray packets.
-        let stray = |state| spec.rule().tcp().state(state).port_in(Port::Destination, SERVED_PORTS);
-        rules.extend([
-            stray(ConntrackState::InvalidOrUntracked).discard(),
-            stray(ConntrackState::New).reset(),
-        ]);
-    }
+    // The application's sockets have the callers' addresses, so they would accept these stray packets.
+    let stray = |state| spec.rule().tcp().state(state).port_in(Port::Destination, SERVED_PORTS);
+    rules.extend([stray(ConntrackState::InvalidOrUntracked).discard(), stray(ConntrackState::New).reset()]);
     rules
 }
 
 fn accept_exempt_ports(spec: &TableSpec<'_>) -> Vec<Rule> {
     let sidecar_ports = [MESH_TUNNEL_PORT, ADMIN_PORT, KV_PEERS_PORT];
-    let ports = sidecar_ports.iter().chain(&spec.args.open).chain(&spec.args.skip_ports);
+    let ports = sidecar_ports.iter().chain(&spec.args.skip_ports);
     ports.map(|port| spec.accept_port(*port)).collect()
 }

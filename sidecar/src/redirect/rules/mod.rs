@@ -36,14 +36,12 @@ impl TableSpec<'_> {
     pub(super) fn build(&self) -> Table {
         let mut sets = Vec::new();
         let mut chains = vec![Chain::nat("output", Hook::Output, outbound::redirect(self))];
-        if self.args.filter || self.args.inbound {
-            chains.push(Chain::filter("input", Hook::Input, inbound::filter(self)));
-        }
         if self.args.inbound {
             sets.push(Set::Ports { name: SERVED_PORTS });
             sets.extend(destinations::sets());
             sets.extend(forwarded::sets());
             chains.extend([
+                Chain::filter("input", Hook::Input, inbound::filter(self)),
                 Chain::nat("prerouting", Hook::Prerouting, inbound::redirect(self)),
                 Chain::filter("forward", Hook::Forward, forwarded::filter(self)),
                 Chain::raw("control", Hook::Output, destinations::consume_datagrams(self)),

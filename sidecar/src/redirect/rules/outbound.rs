@@ -69,9 +69,6 @@ fn mesh_redirections(spec: &TableSpec<'_>) -> Vec<Rule> {
     if spec.args.inbound {
         rules.extend(destinations::apply(spec));
     }
-    match spec.args.redirected_networks() {
-        Some(networks) => rules.extend(networks.iter().filter_map(match_network).map(to_sidecar)),
-        None => rules.push(to_sidecar(spec.rule())),
-    }
+    rules.extend(spec.args.redirected_networks().iter().filter_map(match_network).map(to_sidecar));
     rules
 }

@@ -240,8 +240,10 @@ impl ConfiguredListeners {
         };
         let mut desired = Vec::new();
         let mut failed = Vec::new();
+        // A blocked store keeps its sockets too, because its unknown field may restrict a new one.
+        let keeps_store = config.blocked_reason(KV_STORE_DISPLAY_NAME).is_some();
         for listener in config.listeners() {
-            if listener.is_kv() && host.kv_service.store().is_none() {
+            if listener.is_kv() && (keeps_store || host.kv_service.store().is_none()) {
                 continue;
             }
             let previous = self.running.iter().find(|open| open.name() == listener.name());
@@ -270,6 +272,11 @@ impl ConfiguredListeners {
                 keeps_previous_config: previous.is_some(),
             });
             desired.extend(previous);
+        }
+        for open in self.running.iter().filter(|open| keeps_store && open.config().is_kv()) {
+            if !desired.iter().any(|other| other.config.conflicts_with(open.config())) {
+                desired.push(open.desired.clone());
+            }
         }
         desired
     }

@@ -244,7 +244,7 @@ mod privileged {
         let mut stream = pods.connect(80);
         (0..3).for_each(|_| assert_eq!(post(&mut stream), (200, "anonymous".to_owned())));
         let stats = pods.wait_for_calls(80, EdgeTransport::Plaintext, 3);
-        assert_eq!((stats.denied, stats.open_connections, stats.latency.iter().sum()), (0, 1, 3u64));
+        assert_eq!((stats.denied, stats.open_connections, stats.fine_latency.iter().sum()), (0, 1, 3u64));
         stream.get_mut().write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
         stream.get_ref().shutdown(Shutdown::Write).unwrap();
         assert!(io::read_to_string(stream).unwrap().ends_with("anonymous"));

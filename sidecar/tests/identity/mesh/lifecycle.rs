@@ -39,10 +39,10 @@ fn only_strict_pod_keeps_waiting_for_identity() {
 }
 
 #[test]
-fn filtered_pod_waits_for_access_rules() {
+fn redirected_pod_waits_for_access_rules() {
     let mesh = TestMesh::new();
     let stale = json!({"drainTimeout": "1s"});
-    let sidecar = mesh.spawn_pod(Some("shop/cart"), MeshCapture::Filtered, pod_ip(1), &stale, &[]);
+    let sidecar = mesh.spawn_pod(Some("shop/cart"), MeshCapture::Transparent, pod_ip(1), &stale, &[]);
     wait_for_startup_reason(&sidecar, "a configuration that has the mesh");
     sidecar.write_config(&mesh_config(&strict(), &[]).to_string());
     sidecar.wait_ready();

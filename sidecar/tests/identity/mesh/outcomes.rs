@@ -26,7 +26,7 @@ fn call_that_times_out_is_abandoned_on_both_sides() {
     drop(stream);
     for sidecar in &sidecars {
         let stats = wait_for_edge(sidecar, "server", EdgeProtocol::Http, EdgeTransport::Tls).stats;
-        assert_eq!(stats.outcomes, Some(OutcomeCounts { abandoned: 1, ..OutcomeCounts::default() }));
+        assert_eq!(stats.outcomes, OutcomeCounts { abandoned: 1, ..OutcomeCounts::default() });
         assert_eq!((stats.requests, stats.failures), (1, 1));
         assert_eq!(sidecar.metric("sidecar_mesh_outcomes_total"), 1.0);
     }
@@ -38,10 +38,10 @@ fn wrong_target_port_is_reported_with_its_cause() {
     let (address, [client, _server]) = TestMesh::start_pair(closed);
     assert_eq!(post(&mut connect(address)).0, 503);
     let stats = wait_for_edge(&client, "server", EdgeProtocol::Http, EdgeTransport::Tls).stats;
-    assert_eq!(stats.outcomes.unwrap().generated_server_error, 1);
+    assert_eq!(stats.outcomes.generated_server_error, 1);
     let problem = retry("the problem", || {
         let status: SidecarStatus = serde_json::from_str(&get(client.admin_address, STATUS_PATH)?.1).unwrap();
-        status.problems?.into_iter().find(|problem| problem.code == Code::CallsNotDelivered)
+        status.problems.into_iter().find(|problem| problem.code == Code::CallsNotDelivered)
     });
     assert!(
         problem.message.contains("does not listen on port") && problem.fix.contains("targetPort"),

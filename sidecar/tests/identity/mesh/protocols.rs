@@ -25,7 +25,7 @@ fn http_call_carries_verified_identity() {
         });
         let edge = wait_for_edge(sidecar, "server", EdgeProtocol::Http, EdgeTransport::Tls);
         assert_eq!((&*edge.key.peer, edge.stats.failures, edge.stats.open_connections), (peer, 0, 1));
-        assert_eq!(edge.stats.latency.iter().sum::<u64>(), 3);
+        assert_eq!(edge.stats.fine_latency.iter().sum::<u64>(), 3);
     }
 }
 

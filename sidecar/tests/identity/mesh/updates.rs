@@ -99,7 +99,7 @@ fn revocation_in_rejected_update_survives_restart() {
     restarted.wait_ready();
     assert_eq!(post(&mut connect(address)).0, 403);
     assert!(
-        get(restarted.admin_address, "/ready").unwrap().1.contains("only the mesh's mode and access rules")
+        get(restarted.admin_address, "/ready").unwrap().1.contains("only a part of the mesh's configuration")
     );
 }
 

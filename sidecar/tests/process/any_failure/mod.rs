@@ -178,8 +178,7 @@ impl Case {
             let response = spawn_blocking(move || get(admin, STATUS_PATH)).await.unwrap();
             let Some((_, body)) = response else { continue };
             let status: SidecarStatus = serde_json::from_str(&body).unwrap();
-            if let Some(problem) = status.problems.unwrap().iter().find(|problem| problem.subject == subject)
-            {
+            if let Some(problem) = status.problems.iter().find(|problem| problem.subject == subject) {
                 return format!("{problem:?}");
             }
         }

@@ -327,7 +327,7 @@ mod tests {
         let edges =
             [inbound("shop/web", "cart", json!({"requests": 60})), outbound("db", json!({"requests": 7}))];
         let mut survey = MeshSurvey::default();
-        survey.add_pod(pod("cart", 1, "Redirect"), Some(&edges));
+        survey.add_pod(pod("cart", 1, "HostsFile"), Some(&edges));
         let listener = MeshListenerName::Inbound("8080");
         let scrape = format!("sidecar_http_requests_total{{listener=\"{listener}\"}} 500\n# EOF\n");
         let metrics = [("cart-1".to_owned(), MetricsWindow::default().record(&scrape).unwrap())].into();

@@ -18,7 +18,7 @@ pub struct Traffic {
     pub calls: f64,
     pub failures: f64,
     pub denied: f64,
-    /// Routes and the listeners of older sidecars have only `success`.
+    /// Routes have only `success`.
     pub outcomes: OutcomeCounts,
     /// Whether any of the calls are requests. Of others, it is unknown whether they got the right answer.
     pub(super) has_requests: bool,

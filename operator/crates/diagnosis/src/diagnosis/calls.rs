@@ -1,7 +1,7 @@
 //! Gives each failed call to one problem.
 //!
 //! A caller's listener knows the cause best. The mesh's edges add the calls that no listener has judged: relayed
-//! connections, and the calls of unmeshed pods and older sidecars.
+//! connections, and the calls of unmeshed pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -20,7 +20,7 @@ fn shop(calls: &[Value]) -> MeshSurvey {
 }
 
 fn report(survey: &mut MeshSurvey, pod: usize, problems: Value) {
-    let status = SidecarReport::Status(serde_json::from_value(json!({"problems": problems})).unwrap());
+    let status = SidecarReport(serde_json::from_value(json!({"problems": problems})).unwrap());
     survey.pods[pod].problems = status.problems();
     survey.pods[pod].status = Some(Ok(status));
 }
@@ -100,7 +100,7 @@ fn starting_sidecar_has_problem_only_once_stuck() {
             "code": Code::MeshDegraded, "severity": "error", "subject": "mesh", "message": "waiting", "fix": "wait",
         });
         let status = json!({"starting": true, "problems": [waiting]});
-        let status = SidecarReport::Status(serde_json::from_value(status).unwrap());
+        let status = SidecarReport(serde_json::from_value(status).unwrap());
         survey.pods[3].problems = status.problems();
         survey.pods[3].status = Some(Ok(status));
         let problems = run(&survey, &ClusterObjects::default());

@@ -1,4 +1,4 @@
-//! Fetches a sidecar's `/status`, falling back to `/metrics` for releases without that endpoint, and its `/mesh`.
+//! Fetches a sidecar's `/status` and `/mesh`.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use operator_injection::sidecar_report::SidecarReport;
 
 use crate::plain_http;
 
-/// Responses are truncated at this size. The relevant metrics come first.
+/// A longer status is treated as invalid.
 const MAX_RESPONSE_BYTES: usize = 128 << 10;
 
 /// A longer mesh report is treated as invalid.
@@ -31,14 +31,8 @@ pub async fn query<F>(get: impl Fn(&'static str) -> F) -> Result<SidecarReport, 
 where
     F: Future<Output = Result<Option<Vec<u8>>, Box<dyn std::error::Error + Send + Sync>>>,
 {
-    let report = match get(STATUS_PATH).await.map_err(QueryError::Unreachable)? {
-        Some(body) => SidecarReport::from_status(&body),
-        None => {
-            let body = get("/metrics").await.map_err(QueryError::Unreachable)?;
-            SidecarReport::from_metrics(&body.unwrap_or_default())
-        }
-    };
-    report.ok_or(QueryError::InvalidResponse)
+    let body = get(STATUS_PATH).await.map_err(QueryError::Unreachable)?;
+    body.as_deref().and_then(SidecarReport::from_status).ok_or(QueryError::InvalidResponse)
 }
 
 /// Queries the sidecar directly at its admin address.

@@ -4,10 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use crds::{
     diagnosis::{LATENCY_BOUNDS_MICROS, Outcome, OutcomeCounts, estimate_quantile, latency_bucket},
-    mesh::{
-        COARSE_LATENCY_BOUNDS_MICROS, Direction, Edge, EdgeProtocol, EdgeStats, EdgeTransport, MeshReport,
-    },
-    settings::MeshMode,
+    mesh::{Edge, EdgeProtocol, MeshReport},
 };
 use operator_injection::sidecar_report::sanitize;
 use serde::Serialize;
@@ -51,12 +48,12 @@ pub struct TrafficSummary {
 }
 
 impl TrafficCounters {
-    pub fn from_edge(edge @ Edge { key, stats }: &Edge, report: &MeshReport) -> Self {
+    pub fn from_edge(Edge { key, stats }: &Edge, report: &MeshReport) -> Self {
         let shared = Self {
             open_connections: stats.open_connections,
             denied: stats.denied,
             encrypted: stats.encrypted,
-            outcomes: stats.outcomes.unwrap_or_else(|| infer_outcomes(edge, report.mode)),
+            outcomes: stats.outcomes,
             ..Self::default()
         };
         if key.protocol == EdgeProtocol::Tcp {
@@ -68,7 +65,9 @@ impl TrafficCounters {
             failures: stats.failures,
             requests_per_second: Some(stats.requests as f64 / report.seconds.max(1.0)),
             failed_methods: methods.collect(),
-            latency: read_latency(stats),
+            latency: std::array::from_fn(|bucket| {
+                stats.fine_latency.get(bucket).map_or(0.0, |count| *count as f64)
+            }),
             ..shared
         }
     }
@@ -153,41 +152,6 @@ impl TrafficCounters {
     pub fn is_failing(&self) -> bool {
         self.outcomes.denied > 0 || !self.outcomes.problems().is_empty()
     }
-}
-
-/// Divides the failures of an older sidecar, which counts 4xx and abandoned calls as successful.
-fn infer_outcomes(Edge { key, stats }: &Edge, mode: MeshMode) -> OutcomeCounts {
-    let denied = match key.transport {
-        EdgeTransport::Rejected => stats.requests,
-        _ if key.direction == Direction::Inbound && mode == MeshMode::Permissive => 0,
-        _ => stats.denied.min(stats.failures),
-    };
-    let failure = match (key.protocol, key.transport) {
-        (EdgeProtocol::Tcp, _) => Outcome::Refused,
-        (_, EdgeTransport::NoBackend) => Outcome::GeneratedServerError,
-        _ => Outcome::ServerError,
-    };
-    let mut outcomes = OutcomeCounts { denied, ..OutcomeCounts::default() };
-    outcomes.record(failure, stats.failures.saturating_sub(denied));
-    outcomes
-}
-
-/// Returns the requests per bucket. Those in an older sidecar's wider buckets are spread evenly.
-fn read_latency(stats: &EdgeStats) -> [f64; BUCKET_COUNT] {
-    let count = |counts: &[u64], bucket: usize| counts.get(bucket).copied().unwrap_or_default() as f64;
-    let width = |bounds: &[u64], bucket: usize| {
-        let lower = bucket.checked_sub(1).and_then(|previous| bounds.get(previous)).unwrap_or(&0);
-        bounds.get(bucket).map_or(1.0, |upper| (upper - lower) as f64)
-    };
-    std::array::from_fn(|bucket| {
-        if !stats.fine_latency.is_empty() {
-            return count(&stats.fine_latency, bucket);
-        }
-        let upper = LATENCY_BOUNDS_MICROS.get(bucket).unwrap_or(&u64::MAX);
-        let coarse = COARSE_LATENCY_BOUNDS_MICROS.partition_point(|bound| bound < upper);
-        count(&stats.latency, coarse) * width(&LATENCY_BOUNDS_MICROS, bucket)
-            / width(&COARSE_LATENCY_BOUNDS_MICROS, coarse)
-    })
 }
 
 impl TrafficSummary {

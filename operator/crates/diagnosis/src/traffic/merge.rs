@@ -310,7 +310,7 @@ impl<'a> EdgeMerger<'a> {
         let calls = by_caller.values().fold(0, |sum, seen| seen.counters.calls().saturating_add(sum));
         let rejected = by_caller.values().fold(0, |sum, seen| seen.counters.denied.saturating_add(sum));
         let mut calls = calls.saturating_sub(rejected);
-        // Each pod that a call tries rejects it again, so the callers' count is preferred. Older sidecars have none.
+        // Each pod that a call tries rejects it again, so the callers' count is preferred.
         let mut denied = match rejected {
             0 => inbound.counters.denied,
             _ => inbound.counters.denied.saturating_sub(inbound.counters.failed_calls()).min(calls),
@@ -438,9 +438,7 @@ impl<'a> EdgeMerger<'a> {
                 && callees.iter().all(|pod| pod.report.is_none()),
             is_judged_by_caller: !is_relayed
                 && has_listener
-                && caller_pods
-                    .iter()
-                    .all(|pod| matches!(&pod.status, Some(Ok(status)) if status.has_typed_problems())),
+                && caller_pods.iter().all(|pod| matches!(pod.status, Some(Ok(_)))),
             has_random_port: link.port >= MIN_RANDOM_PORT && !callees.iter().any(declares_port),
             port_count: 1,
             traffic: counters.summarize(),

@@ -21,5 +21,5 @@ pub use merge::{MeshEdge, merge_edges, summarize_services};
 pub use paths::{PathTable, PathTraffic};
 pub use pod::{Peer, SurveyedPod};
 pub use protocols::describe_protocol_conflicts;
-pub use survey::{MeshSurvey, NO_MESH_REPORT, OUT_OF_TIME, UnreachablePod};
+pub use survey::{MeshSurvey, OUT_OF_TIME, UnreachablePod};
 pub use window::EdgeTotals;

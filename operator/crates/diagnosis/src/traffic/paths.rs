@@ -12,9 +12,6 @@ use super::{TrafficCounters, TrafficSummary};
 const MAX_PATHS: usize = 1000;
 const OVERFLOW_NAME: &str = "(other)";
 const MIN_HEX_ID_LEN: usize = 16;
-/// The gRPC statuses whose HTTP equivalent is a 5xx.
-const GRPC_SERVER_ERRORS: [&str; 6] =
-    ["DATA_LOSS", "DEADLINE_EXCEEDED", "INTERNAL", "UNAVAILABLE", "UNIMPLEMENTED", "UNKNOWN"];
 
 /// The counters by listener, method and path.
 #[derive(Debug, Default)]
@@ -37,8 +34,7 @@ struct TappedRequest {
     method: Option<String>,
     path: Option<String>,
     status: Option<u16>,
-    grpc_status: Option<String>,
-    cause: Option<String>,
+    /// `None` for a health check.
     outcome: Option<String>,
     duration_seconds: f64,
 }
@@ -47,7 +43,8 @@ impl PathTable {
     /// Counts a line of a tap. Returns `false` if it is a notice instead of a request.
     pub fn record(&mut self, line: &str) -> bool {
         let Ok(request) = serde_json::from_str::<TappedRequest>(line) else { return false };
-        let outcome = request.outcome();
+        let outcome = request.outcome.as_deref().and_then(Outcome::from_label);
+        let outcome = outcome.or(request.status.map(Outcome::for_status)).unwrap_or(Outcome::Refused);
         let to = request.listener.trim_start_matches("mesh:").to_owned();
         let mut key = [to, request.method.unwrap_or_default(), fold_ids(&request.path.unwrap_or_default())];
         if self.0.len() >= MAX_PATHS && !self.0.contains_key(&key) {
@@ -66,24 +63,6 @@ impl PathTable {
         let mut paths: Vec<_> = paths.collect();
         paths.sort_by_key(|path| Reverse(path.traffic.counters.requests));
         paths
-    }
-}
-
-impl TappedRequest {
-    /// Infers the outcome if an older sidecar has not named it.
-    fn outcome(&self) -> Outcome {
-        let named = self.outcome.as_deref().and_then(Outcome::from_label);
-        named.unwrap_or(match (self.status, self.cause.as_deref()) {
-            _ if self.grpc_status.as_deref().is_some_and(|name| GRPC_SERVER_ERRORS.contains(&name)) => {
-                Outcome::ServerError
-            }
-            (Some(400..500), Some("Forbidden")) => Outcome::Denied,
-            (Some(status @ 400..), _) | (Some(status), None | Some("ClientGone")) => {
-                Outcome::for_status(status)
-            }
-            (None, Some("ClientGone")) => Outcome::Abandoned,
-            _ => Outcome::Refused,
-        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! The properties of a pod that are needed to interpret the mesh's reports.
 
-use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use crds::{
     config::Transport,
@@ -160,11 +160,6 @@ impl SurveyedPod {
         self.mesh.capture.is_some_and(|capture| capture != MeshCapture::Transparent)
     }
 
-    /// Returns `true` if the pod has the outbound-only redirection for older sidecars.
-    pub fn has_old_capture(&self) -> bool {
-        matches!(self.mesh.capture, Some(MeshCapture::Redirect | MeshCapture::Filtered))
-    }
-
     /// Returns `None` if the pod's policy could not be read.
     pub fn mesh_spec(&self) -> Option<&MeshSpec> {
         self.policy.as_ref()?.spec.mesh.as_ref()
@@ -172,15 +167,6 @@ impl SurveyedPod {
 
     pub fn access(&self) -> Option<&MeshAccess> {
         Some(&self.mesh_spec()?.access)
-    }
-
-    /// Returns the rules in the form that the pod's sidecar understands.
-    pub(super) fn enforced_access(&self) -> Option<Cow<'_, MeshAccess>> {
-        let access = self.access()?;
-        Some(match self.has_old_capture() && access.needs_version_6() {
-            true => Cow::Owned(access.for_version_5(self.namespace())),
-            false => Cow::Borrowed(access),
-        })
     }
 
     pub fn is_strict(&self) -> bool {

@@ -31,7 +31,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::SurveyedPod;
 
 pub const OUT_OF_TIME: &str = "the other pods used up the time limit";
-pub const NO_MESH_REPORT: &str = "the pod is gone, or its sidecar image predates the mesh";
 
 const PAGE_SIZE: u32 = 500;
 const MAX_CONCURRENT_QUERIES: usize = 16;
@@ -317,5 +316,5 @@ async fn await_report(
     }
     let response = timeout_at(now + QUERY_TIMEOUT, response).await;
     let report = response.map_err(|_| format!("no response within {} s", QUERY_TIMEOUT.as_secs()))??;
-    report.ok_or_else(|| NO_MESH_REPORT.to_owned())
+    report.ok_or_else(|| "the pod is gone, or its sidecar runs no mesh".to_owned())
 }

@@ -74,7 +74,12 @@ pub fn bypassing(address: &str, port: u16) -> Value {
 /// Returns ten HTTP requests without an identity, which the sidecar counted with this `transport`.
 #[inline]
 pub fn anonymous(address: &str, port: u16, transport: &str) -> Value {
-    inbound(address, "", json!({"service": "", "port": port, "transport": transport, "requests": 10}))
+    let outcomes = if transport == "Rejected" { json!({"denied": 10}) } else { json!({"success": 10}) };
+    inbound(
+        address,
+        "",
+        json!({"service": "", "port": port, "transport": transport, "requests": 10, "outcomes": outcomes}),
+    )
 }
 
 #[inline]

@@ -25,13 +25,13 @@ fn describe(survey: &MeshSurvey) -> Vec<String> {
 fn counts_each_call_once() {
     let mut survey = MeshSurvey::default();
     for host in [1, 2] {
-        survey.add_pod(pod("web", host, "Redirect"), Some(&[outbound("cart", json!({"requests": 30}))]));
+        survey.add_pod(pod("web", host, "HostsFile"), Some(&[outbound("cart", json!({"requests": 30}))]));
     }
     let received = [
         inbound("shop/web", "cart", json!({"requests": 61})),
         inbound("bank/teller", "cart", json!({"requests": 30, "denied": 30})),
     ];
-    survey.add_pod(pod("cart", 3, "Redirect"), Some(&received));
+    survey.add_pod(pod("cart", 3, "HostsFile"), Some(&received));
     assert_eq!(
         describe(&survey),
         [
@@ -49,12 +49,12 @@ fn counts_each_call_once() {
 fn splits_denials_of_shared_account() {
     let mut survey = MeshSurvey::default();
     for (app, host, requests) in [("batch", 1, 10), ("web", 2, 30)] {
-        let mut pod = pod(app, host, "Redirect");
+        let mut pod = pod(app, host, "HostsFile");
         pod["spec"]["serviceAccountName"] = json!("default");
         survey.add_pod(pod, Some(&[outbound("cart", json!({"requests": requests}))]));
     }
     let received = inbound("shop/default", "cart", json!({"requests": 41, "denied": 41}));
-    survey.add_pod(pod("cart", 3, "Redirect"), Some(&[received]));
+    survey.add_pod(pod("cart", 3, "HostsFile"), Some(&[received]));
     survey.set_mesh(&json!({"allow": [{"to": ["cart"], "from": ["shop/other"]}]}));
     assert_eq!(
         describe(&survey),
@@ -69,15 +69,15 @@ fn splits_denials_of_shared_account() {
 
 #[test]
 fn denials_agree_with_and_without_callee_reports() {
-    let rejected = json!({"requests": 30, "failures": 30, "denied": 30});
+    let rejected = json!({"requests": 30, "failures": 30, "denied": 30, "outcomes": {"denied": 30}});
     for (mode, sent, received, success) in [
         ("Strict", &rejected, &rejected, "0.00%"),
         ("Permissive", &json!({"requests": 30}), &json!({"requests": 15, "denied": 15}), "100.00%"),
     ] {
         for report in [Some(&[inbound("shop/web", "cart", received.clone())][..]), None] {
             let mut survey = MeshSurvey::default();
-            survey.add_pod(pod("web", 1, "Redirect"), Some(&[outbound("cart", sent.clone())]));
-            (2..4).for_each(|host| survey.add_pod(pod("cart", host, "Redirect"), report));
+            survey.add_pod(pod("web", 1, "HostsFile"), Some(&[outbound("cart", sent.clone())]));
+            (2..4).for_each(|host| survey.add_pod(pod("cart", host, "HostsFile"), report));
             survey.set_mesh(&json!({"mode": mode, "allow": [{"to": ["cart"], "from": []}]}));
             assert_eq!(
                 describe(&survey),
@@ -119,7 +119,7 @@ fn plaintext_callers_fail_only_on_closed_ports() {
         bypassing("192.168.0.1", 8081),
         bypassing("203.0.113.9", 8080),
     ];
-    survey.add_pod(pod("cart", 1, "Redirect"), Some(&received));
+    survey.add_pod(pod("cart", 1, "Transparent"), Some(&received));
     survey.add_pod(pod("legacy", 2, ""), None);
     assert!(describe(&survey).iter().all(|edge| edge.ends_with("unknown")), "the policy is unknown");
     survey.set_mesh(&json!({"open": [{"ports": [9090]}]}));
@@ -138,9 +138,9 @@ fn plaintext_callers_fail_only_on_closed_ports() {
 fn percentiles_merge_histograms() {
     let mut survey = MeshSurvey::default();
     let fast = json!({"requests": 100_000, "fineLatency": [0, 100_000]});
-    let slow = json!({"requests": 2_000, "failures": 1, "latency": [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2_000]});
-    survey.add_pod(pod("web", 1, "Redirect"), Some(&[outbound("cart", fast)]));
-    survey.add_pod(pod("web", 2, "Redirect"), Some(&[outbound("cart", slow)]));
+    let slow = json!({"requests": 2_000, "failures": 1, "outcomes": {"serverError": 1}, "fineLatency": ([vec![0; 31], vec![2_000]].concat())});
+    survey.add_pod(pod("web", 1, "HostsFile"), Some(&[outbound("cart", fast)]));
+    survey.add_pod(pod("web", 2, "HostsFile"), Some(&[outbound("cart", slow)]));
     let traffic = &merge_edges(&survey)[0].traffic;
     assert!((traffic.p50_seconds.unwrap() - 0.000_602).abs() < 1e-9, "{traffic:?}");
     assert_eq!(traffic.p99_seconds, Some(60.0));
@@ -151,11 +151,11 @@ fn percentiles_merge_histograms() {
 fn tolerates_absurd_reports() {
     let mut survey = MeshSurvey::default();
     let max = u64::MAX;
-    let fields = json!({"requests": max, "failures": max, "denied": max, "latency": vec![max; 40], "failedMethods": {"/\u{1b}[2J": max}});
+    let fields = json!({"requests": max, "failures": max, "denied": max, "outcomes": {"denied": max}, "fineLatency": vec![max; 40], "failedMethods": {"/\u{1b}[2J": max}});
     let edges =
         [outbound("web", fields.clone()), inbound("shop/web", "web", fields), outbound("\u{1b}", json!({}))];
     for host in [1, 2] {
-        survey.add_pod(pod("web", host, "Redirect"), Some(&edges));
+        survey.add_pod(pod("web", host, "HostsFile"), Some(&edges));
     }
     let edges = merge_edges(&survey);
     assert_eq!(summarize_services(&edges)["shop/web"].format_success(), "0.00%");
@@ -165,7 +165,7 @@ fn tolerates_absurd_reports() {
 #[tokio::test(start_paused = true)]
 async fn silent_sidecars_are_named_within_time_limit() {
     let mut survey = MeshSurvey::default();
-    (1..=100).for_each(|host| survey.add_pod(pod("web", host, "Redirect"), None));
+    (1..=100).for_each(|host| survey.add_pod(pod("web", host, "HostsFile"), None));
     let started_at = tokio::time::Instant::now();
     survey.query_sidecars(|_| true, Duration::from_secs(8), |_| std::future::pending()).await;
     assert_eq!(started_at.elapsed().as_secs(), 10);
@@ -199,7 +199,11 @@ fn relayed_connections_show_callees_requests() {
             outbound("cart", json!({"requests": balanced})),
         ];
         survey.add_pod(pod("web", 1, "Transparent"), Some(&sent));
-        let received = inbound("shop/web", "cart", json!({"requests": balanced + 20, "failures": 20}));
+        let received = inbound(
+            "shop/web",
+            "cart",
+            json!({"requests": balanced + 20, "failures": 20, "outcomes": {"serverError": 20}}),
+        );
         survey.add_pod(pod("cart", 2, "Transparent"), Some(&[received]));
         let [edge] = &merge_edges(&survey)[..] else { panic!("{:?}", describe(&survey)) };
         assert_eq!(
@@ -266,9 +270,13 @@ fn requests_that_callee_rejects_count_as_failed() {
     let mut survey = MeshSurvey::default();
     survey.add_pod(
         pod("web", 1, "Transparent"),
-        Some(&[outbound("cart", json!({"requests": 10, "failures": 1}))]),
+        Some(&[outbound("cart", json!({"requests": 10, "failures": 1, "outcomes": {"serverError": 1}}))]),
     );
-    let received = inbound("shop/web", "cart", json!({"requests": 10, "failures": 5, "denied": 4}));
+    let received = inbound(
+        "shop/web",
+        "cart",
+        json!({"requests": 10, "failures": 5, "denied": 4, "outcomes": {"serverError": 1, "denied": 4}}),
+    );
     survey.add_pod(pod("cart", 2, "Transparent"), Some(&[received]));
     survey.pods[1].report.as_mut().unwrap().mode = crds::settings::MeshMode::Strict;
     let traffic = &merge_edges(&survey)[0].traffic;

@@ -97,7 +97,7 @@ impl ObservedCall<'_> {
         if !is_judged || self.identity.is_none() && callee.mesh.skip_ports.contains(&self.port) {
             return Admission::Allowed;
         }
-        let Some(access) = callee.enforced_access().filter(|_| self.port != 0) else {
+        let Some(access) = callee.access().filter(|_| self.port != 0) else {
             return Admission::Unknown;
         };
         // A restart rewrites the probes, but the kubelet and NodePort traffic can have the same address.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crds::{
-    diagnosis::{LATENCY_BOUNDS_MICROS, Outcome},
+    diagnosis::Outcome,
     mesh::{Edge, EdgeKey, EdgeStats},
 };
 use serde_json::json;
@@ -36,12 +36,12 @@ impl EdgeTotals {
             "failures_total" => stats.failures = value,
             "outcomes_total" => {
                 if let Some(outcome) = sample.label("outcome").and_then(Outcome::from_label) {
-                    stats.outcomes.get_or_insert_default().record(outcome, value);
+                    stats.outcomes.record(outcome, value);
                 }
             }
             "denied_total" => stats.denied = value,
             "open_connections" => stats.open_connections = value,
-            "request_duration_seconds_bucket" => stats.latency.push(value),
+            "request_duration_seconds_bucket" => stats.fine_latency.push(value),
             _ => {}
         }
     }
@@ -56,18 +56,15 @@ impl EdgeTotals {
             {
                 let counts = [&mut stats.requests, &mut stats.failures, &mut stats.denied]
                     .into_iter()
-                    .chain(&mut stats.latency);
-                let old_counts = [&old.requests, &old.failures, &old.denied].into_iter().chain(&old.latency);
+                    .chain(&mut stats.fine_latency);
+                let old_counts =
+                    [&old.requests, &old.failures, &old.denied].into_iter().chain(&old.fine_latency);
                 counts.zip(old_counts).for_each(|(count, old)| *count = count.saturating_sub(*old));
-                stats.outcomes =
-                    stats.outcomes.map(|counts| counts.saturating_sub(old.outcomes.unwrap_or_default()));
+                stats.outcomes = stats.outcomes.saturating_sub(old.outcomes);
             }
             let mut faster = 0;
-            for count in &mut stats.latency {
+            for count in &mut stats.fine_latency {
                 (*count, faster) = (count.saturating_sub(faster), *count);
-            }
-            if stats.latency.len() > LATENCY_BOUNDS_MICROS.len() {
-                stats.fine_latency = std::mem::take(&mut stats.latency);
             }
             Edge { key, stats }
         });

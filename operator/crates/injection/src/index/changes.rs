@@ -225,7 +225,7 @@ impl Index {
         for change in changes {
             let versions = [&change.before, &change.after];
             self.work_queue.enqueue(versions.into_iter().flatten().map(|info| info.policy.clone()));
-            let [before, after] = versions.map(|info| info.as_ref().map(|info| &info.config_hashes));
+            let [before, after] = versions.map(|info| info.as_ref().map(|info| &info.config_hash));
             if before != after {
                 self.addresses.announce([AddressChange::CallersIn(change.key.namespace.clone())]);
                 self.work_queue.enqueue_poll(versions.into_iter().flatten().map(|info| info.policy.clone()));

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use super::{Index, ObjectKey, OwnedKind, PolicyInfo, owned::config_versions};
+use super::{Index, ObjectKey, OwnedKind, PolicyInfo, owned::stored_config};
 use crate::inject::{
     mesh::{PodMesh, merge_meshes},
     select::is_unreadable,
@@ -27,12 +27,8 @@ use crate::inject::{
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MeshSelection {
-    /// The first of the policies. Older operators record no `sources`.
-    policy: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     namespaces: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    exclude: Vec<String>,
     sources: Vec<MeshSource>,
 }
 
@@ -60,15 +56,6 @@ struct MeshSource {
 impl MeshSelection {
     /// Splits the configuration's `access` into the blocks that it was merged from.
     fn into_blocks(self, access: MeshAccess) -> Vec<MeshBlock> {
-        let Self { policy, namespaces, exclude, sources } = self;
-        let state = MeshState::Retained;
-        if sources.is_empty() {
-            return vec![MeshBlock {
-                policy,
-                spec: MeshSpec { access, namespaces, exclude, ..MeshSpec::default() },
-                state,
-            }];
-        }
         let mut allow = access.allow.into_iter();
         let mut open = access.open.into_iter();
         let to_block = |source: MeshSource| {
@@ -85,9 +72,9 @@ impl MeshSelection {
                 skip_ports: source.skip_ports,
                 skip_networks: source.skip_networks,
             };
-            MeshBlock { policy: source.policy, spec, state }
+            MeshBlock { policy: source.policy, spec, state: MeshState::Retained }
         };
-        sources.into_iter().map(to_block).collect()
+        self.sources.into_iter().map(to_block).collect()
     }
 }
 
@@ -99,7 +86,7 @@ pub fn applied_mesh_blocks(config_map: &ConfigMap) -> Vec<MeshBlock> {
     }
     let read = || {
         let record = config_map.annotations().get(annotations::MESH_SELECTION)?;
-        let config: Config = serde_yaml::from_str(config_versions(config_map).last()?).ok()?;
+        let config: Config = serde_yaml::from_str(stored_config(config_map)?).ok()?;
         Some(serde_json::from_str::<MeshSelection>(record).ok()?.into_blocks(config.mesh))
     };
     read().unwrap_or_default()
@@ -222,15 +209,13 @@ impl EffectiveMesh {
             skip_networks: spec.skip_networks.clone(),
         };
         MeshSelection {
-            policy: self.blocks.first().map(|block| block.policy.clone()).unwrap_or_default(),
             namespaces: self.spec.namespaces.clone(),
-            exclude: self.spec.exclude.clone(),
             sources: self.blocks.iter().map(to_source).collect(),
         }
     }
 }
 
-/// Resolves the namespaces in the rules, so that older sidecars understand them too.
+/// Resolves the namespaces in the rules.
 fn mesh_for_namespace(mesh: &MeshSpec, namespace: &str) -> MeshSpec {
     MeshSpec { access: mesh.access.for_namespace(namespace), ..mesh.clone() }
 }
@@ -284,8 +269,11 @@ impl Index {
             return blocks;
         }
         let main = names::first_policy_name(&key.name);
-        let default = || MeshSelection { policy: main.to_owned(), ..MeshSelection::default() };
-        let mut recorded = self.recorded_mesh(key).unwrap_or_else(default).into_blocks(MeshAccess::default());
+        let mut recorded = self.recorded_mesh(key).unwrap_or_default().into_blocks(MeshAccess::default());
+        if recorded.is_empty() {
+            let (policy, spec) = (main.to_owned(), MeshSpec::default());
+            recorded.push(MeshBlock { policy, spec, state: MeshState::Retained });
+        }
         blocks.extend(
             recorded.extract_if(.., |block| policies.iter().all(|policy| policy.name_any() != block.policy)),
         );

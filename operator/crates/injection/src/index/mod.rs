@@ -43,7 +43,7 @@ pub(crate) use objects::ServicePortInfo;
 pub use objects::{
     ComputeQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo,
 };
-pub(crate) use owned::config_versions;
+pub use owned::stored_config;
 pub use owned::{
     Digest, OwnedKind, config_map_digest, parse_config, role_binding_digest, role_digest, service_digest,
 };

@@ -219,9 +219,8 @@ pub struct OwnedObjectInfo {
     pub digest: Digest,
     /// Digest of the identity trust bundle, if this is a ConfigMap that has one.
     pub identity_bundle_digest: Option<Digest>,
-    /// For a ConfigMap, the hash of each schema version of the sidecar configuration. Sidecars report the
-    /// same hashes.
-    pub config_hashes: BTreeSet<String>,
+    /// Set for a ConfigMap that has a configuration.
+    pub config_hash: Option<String>,
     /// Set for a ConfigMap whose configuration has a mesh.
     pub mesh: Option<MeshSelection>,
     /// Set for a ConfigMap whose configuration has a key-value store.
@@ -242,8 +241,8 @@ impl AppliedStore {
         struct Config {
             kv: AppliedStore,
         }
-        // The oldest version is the smallest, and most need not be parsed at all.
-        let text = owned::config_versions(object).next().filter(|text| text.contains("digestKey"))?;
+        // Most configurations need not be parsed at all.
+        let text = owned::stored_config(object).filter(|text| text.contains("digestKey"))?;
         serde_yaml::from_str::<Config>(text).ok().map(|config| config.kv)
     }
 }
@@ -253,14 +252,13 @@ impl OwnedObjectInfo {
         let digest = owned::config_map_digest(&object);
         let bundle = object.data.as_ref().and_then(|data| data.get(IDENTITY_BUNDLE));
         let identity_bundle = bundle.map(|bundle| owned::bundle_digest(bundle));
-        let config_hashes =
-            owned::config_versions(&object).map(|version| configuration_hash(version)).collect();
+        let config_hash = owned::stored_config(&object).map(configuration_hash);
         let mesh = object.metadata.annotations.as_ref().and_then(|all| all.get(annotations::MESH_SELECTION));
         Some(Self {
             mesh: mesh.and_then(|text| serde_json::from_str(text).ok()),
             store: AppliedStore::from_config_map(&object),
             identity_bundle_digest: identity_bundle,
-            config_hashes,
+            config_hash,
             ..Self::new(object.metadata, digest)?
         })
     }
@@ -292,7 +290,7 @@ impl OwnedObjectInfo {
             uid: metadata.uid.unwrap_or_default(),
             digest,
             identity_bundle_digest: None,
-            config_hashes: BTreeSet::new(),
+            config_hash: None,
             mesh: None,
             store: None,
         })

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crds::{
-    config::{BASE_CONFIG_VERSION, NEWEST_CONFIG_VERSION, SidecarConfig},
+    config::SidecarConfig,
     names::{self, KV_PEERS_PORT, annotations, labels},
 };
 use k8s_openapi::{
@@ -48,21 +48,20 @@ impl fmt::Display for OwnedKind {
 }
 
 pub fn config_map_digest(object: &ConfigMap) -> Digest {
-    let versions = (BASE_CONFIG_VERSION..=NEWEST_CONFIG_VERSION)
-        .map(|version| object.data.as_ref()?.get(&names::config_key(version)));
+    // Every version counts, so that applying the configuration removes a stored one under another key.
+    let versions = object.data.iter().flatten().filter(|(key, _)| names::config_version(key).is_some());
     let records = [annotations::SOURCE_POLICIES, annotations::MESH_SELECTION]
         .map(|name| object.metadata.annotations.as_ref()?.get(name));
     compute_digest(&object.metadata, &(versions.collect::<Vec<_>>(), records))
 }
 
-/// Returns every version of the sidecar configuration in the ConfigMap.
-pub(crate) fn config_versions(object: &ConfigMap) -> impl Iterator<Item = &String> {
-    let data = object.data.as_ref();
-    (BASE_CONFIG_VERSION..=NEWEST_CONFIG_VERSION)
-        .filter_map(move |version| data?.get(&names::config_key(version)))
+/// Returns the text of the sidecar configuration in the ConfigMap.
+pub fn stored_config(object: &ConfigMap) -> Option<&str> {
+    let data = object.data.as_ref()?;
+    Some(&data[names::newest_config_key(data.keys().map(String::as_str))?])
 }
 
-/// Parses one version of the configuration. Going through JSON reuses the validator's compiled parser.
+/// Parses a configuration. Going through JSON reuses the validator's compiled parser.
 pub fn parse_config(text: &str) -> Option<SidecarConfig> {
     SidecarConfig::deserialize(&serde_yaml::from_str::<Value>(text).ok()?).ok()
 }

@@ -17,7 +17,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use super::{cache::ObjectKey, lenient::MaybeParsed};
 use crate::inject::{
     kv_group,
-    mesh::images,
     select::{self, CombinedPolicySources},
 };
 
@@ -212,14 +211,11 @@ impl ClusterPolicyInfo {
         self.defaults.is_some() && self.policy().map_or(!self.has_sidecar_features, is_empty)
     }
 
-    /// Returns `true` if both have the same UID, generation, declared images and rollout status. Other status
+    /// Returns `true` if both have the same UID, generation and rollout status. Other status
     /// fields are ignored.
     pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
-        let declared = |info: &Self| images::declaration(info.policy()?).map(str::to_owned);
         let rollout = |info: &Self| info.policy()?.status.as_ref()?.rollout.clone();
-        (&self.uid, self.generation) == (&other.uid, other.generation)
-            && rollout(self) == rollout(other)
-            && declared(self) == declared(other)
+        (&self.uid, self.generation) == (&other.uid, other.generation) && rollout(self) == rollout(other)
     }
 
     pub fn selects_namespace(&self, labels: &BTreeMap<String, String>) -> bool {

@@ -4,7 +4,7 @@ use std::{collections::HashMap, net::IpAddr};
 
 use tokio::time::Instant;
 
-use crate::sidecar_report::{DesiredConfig, Impairment, SidecarMesh};
+use crate::sidecar_report::{DesiredConfig, Impairment, MeshSummary};
 
 /// The reports of one policy's sidecars on whether they run the desired configuration.
 #[derive(Debug, Clone, PartialEq)]
@@ -54,7 +54,7 @@ pub struct SidecarSyncStatus {
     /// A problem that the sidecar reports about itself.
     pub problem: Option<Impairment>,
     /// The sidecar's part in the mesh. `None` if the pod is not meshed or the sidecar did not report it.
-    pub mesh: Option<SidecarMesh>,
+    pub mesh: Option<MeshSummary>,
     pub address: Option<IpAddr>,
     /// When the sidecar last confirmed that it runs the desired configuration. If it has not confirmed that
     /// yet, when the operator started waiting for it.

@@ -152,7 +152,6 @@ impl Index {
         self.nodes.wait_until_synced().await;
         self.networks.service_ranges.wait_until_synced().await;
         if self.addresses.is_active() {
-            // The meshed pods show which images need an older capture.
             self.addresses.pods.wait_until_synced().await;
         }
     }
@@ -213,12 +212,12 @@ impl Index {
         pods.map(|pod| (pod.name.clone(), pod.uid.clone())).collect()
     }
 
-    /// Returns the generation and hashes of the configuration currently applied for a policy.
+    /// Returns the generation and hash of the configuration currently applied for a policy.
     pub fn desired_config(&self, policy: &ObjectKey) -> Option<DesiredConfig> {
         let generation = self.policy(policy)?.generation;
         let object = ObjectKey::new(&policy.namespace, names::policy_object_name(&policy.name));
         let applied = self.config_maps.get(&object).filter(|applied| applied.policy == *policy)?;
-        Some(DesiredConfig { generation, hashes: applied.config_hashes.clone() })
+        Some(DesiredConfig { generation, hash: applied.config_hash.clone() })
     }
 
     /// Stores the reports of a policy's sidecars. If they changed, requeues the policy to update its status.

@@ -14,7 +14,7 @@ use super::{
     cache,
     combine_settings::{KV_SETTING, PolicyConflict, SettingsMerger},
     kv_group,
-    mesh::{extra_plaintext_fields, images, merge_meshes},
+    mesh::{extra_plaintext_fields, merge_meshes},
 };
 
 /// Several policies merged into one. Its name lists all of them.
@@ -47,7 +47,6 @@ pub(crate) fn combine(main: &SidecarPolicy, additions: &[Arc<SidecarPolicy>]) ->
         conflicts.extend(find_renamed_cache_groups(main, addition));
     }
     merge_mesh(&mut policy.spec, &all, &mut conflicts);
-    images::merge_declarations(&mut policy, &all);
     let added_names = additions.iter().map(|addition| addition.name_any());
     policy.metadata.name = Some(names::combined_policy_name(&main.name_any(), added_names));
     CombinedPolicy { policy, added_listeners: added, setting_owners, conflicts }

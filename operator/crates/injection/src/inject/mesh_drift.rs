@@ -3,10 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use crds::{
-    captured::CapturedPort, mesh::MeshCapture, names::annotations, policy::SidecarPolicySpec,
-    settings::MeshAccess,
-};
+use crds::{captured::CapturedPort, mesh::MeshCapture, names::annotations, policy::SidecarPolicySpec};
 
 use super::{
     InjectSettings,
@@ -19,8 +16,6 @@ use super::{
 pub struct MeshDrift {
     /// The record of a new pod with redirect rules, or `None` without a mesh.
     redirected: Option<PodMesh>,
-    /// The rules for the pods' namespace. The filter of an older sidecar image depends on `open`.
-    access: MeshAccess,
     /// Whether new pods get the hosts file, by request or because Redirect is unavailable.
     uses_hosts_file: bool,
     /// The short name and ports of each Service for the hosts file.
@@ -46,8 +41,7 @@ impl MeshDrift {
         let services = mesh
             .filter(|_| uses_hosts_file)
             .map(|mesh| mesh_service_ports(mesh, namespace, services, &settings.cluster_domain));
-        let access = mesh.map(|mesh| mesh.access.for_namespace(namespace)).unwrap_or_default();
-        Self { redirected, access, uses_hosts_file, services: services.unwrap_or_default() }
+        Self { redirected, uses_hosts_file, services: services.unwrap_or_default() }
     }
 
     /// Returns `true` if a meshed pod has another capture or other kernel rules than a new pod would get, or if
@@ -55,14 +49,10 @@ impl MeshDrift {
     pub fn is_outdated(&self, annotations: &BTreeMap<String, String>) -> bool {
         let pod = PodMesh::from_annotations(annotations);
         match pod.capture {
-            None | Some(MeshCapture::Redirect) => false,
+            None => false,
             Some(MeshCapture::HostsFile) => !self.uses_hosts_file || self.misses_service(&pod, annotations),
             Some(MeshCapture::Transparent) => {
                 self.redirected.as_ref().is_none_or(|new| !pod.has_rules_of(new))
-            }
-            Some(MeshCapture::Filtered) => {
-                let account = annotations.get(annotations::SERVICE_ACCOUNT).map_or("default", String::as_str);
-                self.access.open_ports("", account) != pod.open
             }
         }
     }
@@ -91,8 +81,7 @@ impl MeshDrift {
     /// Returns a text that changes whenever replacing a pod could have another result, or `None` for a policy
     /// without a mesh.
     pub fn fingerprint(&self) -> Option<String> {
-        let rules =
-            serde_json::to_string(&(self.redirected.as_ref()?, &self.access.open)).unwrap_or_default();
+        let rules = serde_json::to_string(self.redirected.as_ref()?).unwrap_or_default();
         let ports: Vec<_> = self.services.iter().map(|(_, ports)| CapturedPort::format_list(ports)).collect();
         Some(format!("{rules} {} {}", self.uses_hosts_file, ports.join(",")))
     }

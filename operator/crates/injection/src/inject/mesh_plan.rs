@@ -7,10 +7,7 @@ use crds::{
         ACCOUNT_ENV_VAR, MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, PORT_NAMES_ENV_VAR,
         SERVED_PORTS_ENV_VAR, STRICT_GENERATION_ENV_VAR, ServedPort,
     },
-    names::{
-        MESH_REDIRECT_PORT, MESH_TUNNEL_PORT,
-        annotations::{CURRENT_IMAGES, REWRITE_PROBES},
-    },
+    names::{MESH_REDIRECT_PORT, MESH_TUNNEL_PORT, annotations::REWRITE_PROBES},
     policy::{SidecarPolicy, SidecarPolicySpec},
 };
 use kube::ResourceExt;
@@ -18,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::{
     InjectError, InjectRequest, InjectSettings, captured, conflict,
-    mesh::{PodMesh, desired_capture, members, older_capture, probes::ProbeRewrite, requires_redirect},
+    mesh::{PodMesh, desired_capture, members, probes::ProbeRewrite, requires_redirect},
     patch::{self, PatchOperation, field_ref_env},
     placement::SidecarPlacement,
     pod::{PodView, is_redirect_container, name, named_tcp_port},
@@ -43,12 +40,11 @@ pub(super) struct MeshPlan {
 
 impl MeshPlan {
     /// Plans for a pod that has no sidecar yet. Fails if the policy requires redirect rules and the pod
-    /// cannot have them. `supported` is the requested capture in the form that the sidecar's image supports.
+    /// cannot have them.
     pub(super) fn for_new_pod(
         request: &InjectRequest<'_>,
         policy: &SidecarPolicy,
         placement: SidecarPlacement,
-        supported: Option<MeshCapture>,
         user: SidecarUser,
         settings: &InjectSettings,
     ) -> Result<Self, InjectError> {
@@ -56,15 +52,14 @@ impl MeshPlan {
         let pod = PodView::new(request.pod);
         let redirect_problem = || {
             let InjectRequest { namespace, services, .. } = *request;
-            let is_current_image = supported == Some(desired);
-            let installer = captured::choose_installer(&pod, namespace, services, is_current_image, settings);
+            let installer = captured::choose_installer(&pod, namespace, services, settings);
             installer.err().filter(|_| desired.redirects())
         };
         let (capture, why) = match find_obstacle(&pod, placement) {
             Some(why) => (None, Some(why)),
             None => match redirect_problem() {
                 Some(why) => (Some(MeshCapture::HostsFile), Some(why)),
-                None => (supported, None),
+                None => (Some(desired), None),
             },
         };
         match why {
@@ -100,19 +95,14 @@ impl MeshPlan {
         plan.port_names = port_names(&pod);
         let Some(mesh) = policy.spec.mesh.as_ref().filter(|_| capture.redirects()) else { return Ok(plan) };
         let open = mesh.access.open_ports(request.namespace, pod.service_account());
-        if capture == MeshCapture::Transparent {
-            plan.record = PodMesh::transparent(mesh, &request.services.networks());
-            let keeps_probes = pod.annotation(REWRITE_PROBES).is_some_and(|value| value == "false");
-            let is_direct = |port: u16| {
-                let accepts_plaintext = !requires_redirect(&policy.spec) || open.contains(&port);
-                mesh.skip_ports.contains(&port) || keeps_probes && accepts_plaintext
-            };
-            plan.probes = ProbeRewrite::new(&pod, is_direct, request.uid);
-            plan.cannot_keep_probes = keeps_probes && !plan.probes.patch.is_empty();
-        } else if capture == MeshCapture::Filtered {
-            plan.probes = ProbeRewrite::new(&pod, |port| open.contains(&port), request.uid);
-            plan.record.open = open;
-        }
+        plan.record = PodMesh::transparent(mesh, &request.services.networks());
+        let keeps_probes = pod.annotation(REWRITE_PROBES).is_some_and(|value| value == "false");
+        let is_direct = |port: u16| {
+            let accepts_plaintext = !requires_redirect(&policy.spec) || open.contains(&port);
+            mesh.skip_ports.contains(&port) || keeps_probes && accepts_plaintext
+        };
+        plan.probes = ProbeRewrite::new(&pod, is_direct, request.uid);
+        plan.cannot_keep_probes = keeps_probes && !plan.probes.patch.is_empty();
         plan.record.exempt = user.exempt_containers(&pod);
         plan.record.network_admins = network_admins(&pod);
         if !requires_redirect(&policy.spec) {
@@ -128,11 +118,6 @@ impl MeshPlan {
 
     /// Returns the admission warning if the pod gets less than its policy requests.
     pub(super) fn warning(&self) -> Option<String> {
-        if matches!(self.record.capture, Some(MeshCapture::Redirect | MeshCapture::Filtered)) {
-            return Some(format!(
-                "callers' IPs are lost, as the image may be too old: unpin it, or list it in policy annotation {CURRENT_IMAGES}"
-            ));
-        }
         if self.cannot_keep_probes {
             return Some(format!(
                 "probes are rewritten despite {REWRITE_PROBES}, as the mode is Strict: list their ports in mesh.open"
@@ -178,22 +163,13 @@ impl MeshPlan {
 
 /// Returns `true` if an injected pod cannot keep its capture. Its manifest may be older than the policy or the
 /// operator, or another webhook may have added a container that rules out the mesh.
-pub(super) fn needs_new_injection(
-    pod: &PodView<'_>,
-    spec: &SidecarPolicySpec,
-    settings: &InjectSettings,
-) -> bool {
+pub(super) fn needs_new_injection(pod: &PodView<'_>, spec: &SidecarPolicySpec) -> bool {
     let lacks_rules = !pod.init_containers().iter().any(is_redirect_container);
     let has_obstacle = || find_obstacle(pod, SidecarPlacement::Native).is_some();
     match injected_capture(pod) {
-        None => requires_redirect(spec),
+        None => requires_redirect(spec) || pod.sidecar_env(MESH_ENV_VAR).is_some(),
         Some(MeshCapture::HostsFile) => requires_redirect(spec) || has_obstacle(),
         Some(MeshCapture::Transparent) => spec.mesh.is_none() || lacks_rules || has_obstacle(),
-        older @ Some(MeshCapture::Redirect | MeshCapture::Filtered) => {
-            let has_current_image =
-                pod.sidecar().is_some_and(|sidecar| sidecar["image"] == settings.sidecar_image);
-            has_current_image || older != older_capture(spec) || lacks_rules || has_obstacle()
-        }
     }
 }
 

@@ -312,10 +312,8 @@ fn inject_opted_in_pod(
     let InjectRequest { namespace, claim_templates, uid, .. } = *request;
     pod.spec.ok_or(InjectError::NoSpec)?;
     conflict::check_pod_supported(pod)?;
-    let plan_traffic = |policy: &SidecarPolicy, image: &str, placement, mesh: MeshPlan| {
-        let is_current_image = mesh::images::is_current(image, policy, settings);
-        let captured =
-            HostCapturePlan::new(request, &policy.spec, placement, &mesh.record, is_current_image, settings);
+    let plan_traffic = |policy: &SidecarPolicy, placement, mesh: MeshPlan| {
+        let captured = HostCapturePlan::new(request, &policy.spec, placement, &mesh.record, settings);
         TrafficPlan { captured, mesh }
     };
     let annotations = pod.annotations()?;
@@ -324,7 +322,7 @@ fn inject_opted_in_pod(
             return Err(InjectError::IncompleteInjection);
         }
         let policy = find_recorded_policy(policies, namespace, recorded)?;
-        if mesh_plan::needs_new_injection(pod, &policy.spec, settings) {
+        if mesh_plan::needs_new_injection(pod, &policy.spec) {
             // Start again, because a patch cannot change how the pod is meshed.
             let stripped = uninject::without_sidecar(request.pod);
             let again = InjectRequest { pod: &stripped, ..*request };
@@ -354,12 +352,12 @@ fn inject_opted_in_pod(
             ));
         }
         let mesh = MeshPlan::for_injected_pod(request, &policy, template.user)?;
-        let traffic = plan_traffic(&policy, image, template.placement, mesh);
+        let traffic = plan_traffic(&policy, template.placement, mesh);
         warnings.extend(traffic.exemption_warning(pod, &template));
         let decision =
             build_reinjection(pod, container, &policy, &annotations, &template, &traffic, warnings);
         let decision = start_order::restore(decision, request.pod, traffic.mesh.record.capture.is_some());
-        // An outdated sidecar may predate `s3`, and be unable to serve it.
+        // The manifest may be from before the policy had `s3`, and lack the volumes to serve it.
         let serves_s3 = !is_outdated || s3::is_configured(pod);
         let decision = if serves_s3 { s3::configure(decision, request.pod, &policy.spec) } else { decision };
         return Ok(requirements::record(decision, pod, &unmet));
@@ -374,9 +372,6 @@ fn inject_opted_in_pod(
     let profile = PodProfile::from_pod(pod, platform);
     let image = rollout::image_for_pod(&policy, settings, uid);
     let mut template = SidecarTemplate::new(&policy, &annotations, &profile, platform, image, settings)?;
-    if !mesh::images::is_current(image, &policy, settings) {
-        template = template.with_older_capture(&policy);
-    }
     validate::check_template_bounds(&policy, &template, settings)?;
     platform.limit_range.check(&template.container)?;
     let mut warnings = conflict::check_ports(pod, &policy, template.placement)?;
@@ -400,16 +395,9 @@ fn inject_opted_in_pod(
     if template.serves_aws_credentials {
         warnings.extend(credentials::credential_warnings(pod, &policy));
     }
-    let mesh = MeshPlan::for_new_pod(
-        request,
-        &policy,
-        template.placement,
-        template.mesh_capture,
-        template.user,
-        settings,
-    )?;
+    let mesh = MeshPlan::for_new_pod(request, &policy, template.placement, template.user, settings)?;
     warnings.extend(mesh.warning());
-    let traffic = plan_traffic(&policy, image, template.placement, mesh);
+    let traffic = plan_traffic(&policy, template.placement, mesh);
     warnings.extend(traffic.captured.warnings.iter().cloned());
     warnings.extend(traffic.exemption_warning(pod, &template));
     let decision = build_full_injection(pod, &policy, template, &profile, &traffic, warnings)?;

@@ -77,7 +77,7 @@ impl PodProfile {
         }
     }
 
-    /// Reads the profile recorded by the webhook. Pods from earlier releases have none and get the default.
+    /// Reads the profile recorded by the webhook. A pod without one has the default.
     pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Self {
         let recorded = annotations.get(annotations::POD_SPEC_SUMMARY);
         recorded.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()

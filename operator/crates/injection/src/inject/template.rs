@@ -40,9 +40,6 @@ use crate::listeners::{SecretKeys, SecretRefs};
 
 /// Lifetime of a projected token. The kubelet renews it after 80% of this time.
 const TOKEN_TTL_SECONDS: u64 = 3600;
-/// Token lifetime used by releases that predate sidecar identities. The API server treats a token with
-/// exactly this lifetime as auto-mounted, and extends it to one year.
-const LEGACY_TOKEN_TTL_SECONDS: u64 = 3607;
 /// Time allowed for startup. The sidecar waits for its configuration, and restarting it would not help.
 const STARTUP_TIMEOUT_SECONDS: u32 = 600;
 pub(crate) const STARTUP_PROBE_PERIOD_SECONDS: u32 = 1;
@@ -81,7 +78,7 @@ pub(super) struct SidecarTemplate {
     /// All hostnames that the policy routes through the sidecar, including any that a given pod skips.
     captured_hostnames: Vec<String>,
     /// The capture that the policy's mesh requests, even if a given pod cannot have it.
-    pub(super) mesh_capture: Option<MeshCapture>,
+    mesh_capture: Option<MeshCapture>,
     /// The added policy that provides the store. A pod needs a label to join its group.
     added_kv_group: Option<String>,
     /// The name of the store and the cache groups, unless it is that of the main policy.
@@ -108,11 +105,7 @@ pub fn template_hash_for_policy(
     .hash()
 }
 
-/// Returns all template hashes that count as up to date.
-///
-/// Besides the hash for new pods, these include the hashes of equivalent older templates: without the
-/// `postStart` hook, without the identity token if the policy needs no identity, and with the default image's
-/// former name. An image of unknown age may also have an older capture.
+/// Returns the template hashes that count as up to date. There are two during a canary rollout.
 pub fn acceptable_template_hashes(
     policy: &SidecarPolicy,
     annotations: &BTreeMap<String, String>,
@@ -120,40 +113,13 @@ pub fn acceptable_template_hashes(
     settings: &InjectSettings,
 ) -> Result<Vec<String>, InjectError> {
     let profile = PodProfile::from_annotations(annotations);
-    let mut hashes = Vec::new();
-    let mut images = rollout::current_images(policy, settings);
-    if policy.spec.injection.image.is_none() && images.contains(&settings.sidecar_image.as_str()) {
-        images.extend(legacy_image_name(&settings.sidecar_image));
-    }
-    for image in images {
-        let template = SidecarTemplate::new(policy, annotations, &profile, platform, image, settings)?;
-        hashes.push(template.hash()?);
-        if !mesh::images::is_current(image, policy, settings)
-            && template.mesh_capture == Some(MeshCapture::Transparent)
-        {
-            hashes.push(template.clone().with_older_capture(policy).hash()?);
-        }
-        let template = template.without_post_start_hook();
-        if template.placement == SidecarPlacement::Container {
-            hashes.push(template.hash()?);
-        }
-        if !policy.spec.needs_identity() {
-            hashes.push(template.without_identity().hash()?);
-        }
-    }
-    Ok(hashes)
-}
-
-/// Returns the name that the default image had before it got the `localhost/` prefix.
-fn legacy_image_name(image: &str) -> Option<&str> {
-    image
-        .strip_prefix("localhost/")
-        .filter(|name| name.starts_with("sidecar:") || name.starts_with("sidecar@"))
+    let hash = |image| SidecarTemplate::new(policy, annotations, &profile, platform, image, settings)?.hash();
+    rollout::current_images(policy, settings).into_iter().map(hash).collect()
 }
 
 impl SidecarTemplate {
-    /// Builds the sidecar template. `image` may be an older release, so newer options are passed as
-    /// environment variables instead of flags. Older releases ignore unknown variables.
+    /// Builds the sidecar template. `image` may be one release behind, so new options are passed as environment
+    /// variables: an unknown flag would keep it from starting.
     pub(super) fn new(
         policy: &SidecarPolicy,
         annotations: &BTreeMap<String, String>,
@@ -221,9 +187,8 @@ impl SidecarTemplate {
             // add a listener for them.
             container["lifecycle"] = json!({"preStop": {"exec": {"command": PRE_STOP_COMMAND}}});
         } else if injection.image.is_none() {
-            // Add the `postStart` hook only for the default image. A custom image may be an older release
-            // that lacks the hook's `wait` command.
-            container["lifecycle"] = json!({"postStart": {"exec": {"command": POST_START_COMMAND}}});
+            // Running pods have recorded a hash that includes the hook only with the default image.
+            container["lifecycle"] = post_start_hook();
         }
         if placement == SidecarPlacement::Container
             && injection.watch_own_pod
@@ -327,10 +292,14 @@ impl SidecarTemplate {
     }
 
     /// Returns the container to inject. It adds the settings that are not hashed, because they are no reason
-    /// to replace a running pod: the captured hostnames, the pull policy and the namespace's IDs. The mesh's
-    /// variables and the adjustment of the memory are not hashed either, because they depend on the pod's spec.
+    /// to replace a running pod: the captured hostnames, the pull policy, the namespace's IDs and the `postStart`
+    /// hook. The mesh's variables and the adjustment of the memory are not hashed either, because they depend on the
+    /// pod's spec.
     pub(super) fn into_container(self, captured: &HostCapturePlan, mesh: &MeshPlan) -> Value {
-        let Self { mut container, pull_policy, memory, user, .. } = self;
+        let Self { mut container, pull_policy, memory, user, placement, .. } = self;
+        if placement == SidecarPlacement::Container {
+            container["lifecycle"] = post_start_hook();
+        }
         memory.apply(&mut container["resources"]);
         if let Some(variables) = container["env"].as_array_mut() {
             variables.extend(captured.captured_ports_env_var());
@@ -341,32 +310,6 @@ impl SidecarTemplate {
         container["securityContext"]["runAsUser"] = user.uid.into();
         container["securityContext"]["runAsGroup"] = gid.into();
         container
-    }
-
-    fn without_post_start_hook(mut self) -> Self {
-        if self.placement == SidecarPlacement::Container
-            && let Some(container) = self.container.as_object_mut()
-        {
-            container.remove("lifecycle");
-        }
-        self
-    }
-
-    /// Adapts the template to an image that may predate transparent capture.
-    pub(super) fn with_older_capture(mut self, policy: &SidecarPolicy) -> Self {
-        if self.mesh_capture == Some(MeshCapture::Transparent) {
-            self.mesh_capture = mesh::older_capture(&policy.spec);
-        }
-        self
-    }
-
-    fn without_identity(mut self) -> Self {
-        for (name, volume) in &mut self.volumes {
-            if *name == volumes::TOKEN {
-                *volume = token_volume(LEGACY_TOKEN_TTL_SECONDS, Vec::new());
-            }
-        }
-        self
     }
 
     pub(super) fn hash(&self) -> Result<String, InjectError> {
@@ -408,6 +351,10 @@ impl SidecarTemplate {
     }
 }
 
+fn post_start_hook() -> Value {
+    json!({"postStart": {"exec": {"command": POST_START_COMMAND}}})
+}
+
 fn container_args(
     config_map: &str,
     placement: SidecarPlacement,
@@ -443,7 +390,7 @@ fn base_volumes(config_map: &str, aws_audience: Option<&str>) -> Vec<(&'static s
             volumes::CONFIG,
             json!({"name": volumes::CONFIG, "configMap": {"name": config_map, "optional": true, "defaultMode": 0o644}}),
         ),
-        (volumes::TOKEN, token_volume(TOKEN_TTL_SECONDS, tokens)),
+        (volumes::TOKEN, token_volume(tokens)),
         (
             volumes::STATE,
             json!({"name": volumes::STATE, "emptyDir": {"medium": "Memory", "sizeLimit": volumes::STATE_SIZE}}),
@@ -452,9 +399,9 @@ fn base_volumes(config_map: &str, aws_audience: Option<&str>) -> Vec<(&'static s
 }
 
 /// Returns the projected volume with the API server credentials and `extra_sources`.
-fn token_volume(ttl_seconds: u64, extra_sources: Vec<Value>) -> Value {
+fn token_volume(extra_sources: Vec<Value>) -> Value {
     let mut sources = vec![
-        json!({"serviceAccountToken": {"path": "token", "expirationSeconds": ttl_seconds}}),
+        json!({"serviceAccountToken": {"path": "token", "expirationSeconds": TOKEN_TTL_SECONDS}}),
         json!({"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}}),
         json!({"downwardAPI": {"items": [
             {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}},

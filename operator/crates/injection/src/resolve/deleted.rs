@@ -16,7 +16,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    index::{MeshBlock, applied_mesh_blocks, config_versions, parse_config},
+    index::{MeshBlock, applied_mesh_blocks, parse_config, stored_config},
     inject::{
         combine_settings::{AWS_CREDENTIALS_SETTING, FILES_SETTING, KV_SETTING, WATCH_OWN_POD_SETTING},
         select::CombinedPolicySources,
@@ -54,11 +54,10 @@ pub struct LastAppliedConfig {
 }
 
 impl LastAppliedConfig {
-    /// Reads the newest version, because the older ones omit newer features. Returns `None` if this release
-    /// cannot parse it.
+    /// Returns `None` if this release cannot parse the configuration.
     pub fn from_config_map(config_map: &ConfigMap) -> Option<Self> {
         Some(Self {
-            config: parse_config(config_versions(config_map).last()?)?,
+            config: parse_config(stored_config(config_map)?)?,
             provenance: ConfigProvenance::from_config_map(config_map),
             mesh_blocks: applied_mesh_blocks(config_map),
         })

@@ -9,21 +9,10 @@ use crds::{
 
 use super::sanitize;
 
-/// Describes a sidecar whose pod is set up for the mesh, but which serves no mesh report.
-pub const OLD_SIDECAR_PROBLEM: &str =
-    "the sidecar image is too old for the mesh: update injection.image and restart the pod";
-
 /// Maximum number of plaintext calls that are kept per sidecar.
 const MAX_PLAINTEXT_CALLS: usize = 16;
 
 /// The state of the mesh in the sidecar of a meshed pod.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SidecarMesh {
-    /// The sidecar's release has no mesh.
-    Unsupported,
-    Active(MeshSummary),
-}
-
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MeshSummary {
     /// The mode that the sidecar enforces.
@@ -32,13 +21,6 @@ pub struct MeshSummary {
     pub plaintext: Vec<String>,
     /// Describes the plaintext connections that the sidecar recently rejected.
     pub rejected: Vec<String>,
-}
-
-impl SidecarMesh {
-    /// Summarizes `report`, which is `None` if the sidecar responded with 404.
-    pub fn new(report: Option<&MeshReport>, access: &MeshAccess) -> Self {
-        report.map_or(Self::Unsupported, |report| Self::Active(MeshSummary::new(report, access)))
-    }
 }
 
 impl MeshSummary {

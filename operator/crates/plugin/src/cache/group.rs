@@ -13,7 +13,10 @@ use k8s_openapi::api::{
 };
 use kube::{Api, ResourceExt, api::ListParams};
 use operator_diagnosis::sidecars::PodState;
-use operator_injection::{index::parse_config, inject::kv_group::cache_service_name};
+use operator_injection::{
+    index::{parse_config, stored_config},
+    inject::kv_group::cache_service_name,
+};
 
 use crate::cluster::{connection::Connection, listing::list_all, targets::UNFINISHED_PODS};
 
@@ -116,8 +119,7 @@ async fn fetch_listeners(connection: &Connection, policy: &str) -> Result<Vec<Ht
     let config_maps = Api::<ConfigMap>::namespaced(connection.client.clone(), &connection.namespace);
     let config_map =
         config_maps.get(&name).await.with_context(|| format!("failed to get ConfigMap {name}"))?;
-    let newest = config_map.data.iter().flatten().max_by_key(|(key, _)| names::config_version(key));
-    let config = newest.and_then(|(_, text)| parse_config(text));
+    let config = stored_config(&config_map).and_then(parse_config);
     Ok(config.with_context(|| format!("cannot parse ConfigMap {name}; upgrade this plugin"))?.http)
 }
 

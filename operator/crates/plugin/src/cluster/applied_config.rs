@@ -8,7 +8,10 @@ use crds::{
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, core::DeserializeGuard};
-use operator_injection::{index::parse_config, sidecar_report::DesiredConfig};
+use operator_injection::{
+    index::{parse_config, stored_config},
+    sidecar_report::DesiredConfig,
+};
 
 use super::listeners::ListenerSummary;
 
@@ -40,10 +43,8 @@ pub(crate) async fn fetch_applied_config(
     let generation = fetch_policy_generation(client, namespace, names::first_policy_name(policy)).await?;
     let config_map = config_maps.get_opt(&names::policy_object_name(policy)).await?;
     let (Some(generation), Some(config_map)) = (generation, config_map) else { return Ok(None) };
-    let mut data = config_map.data.unwrap_or_default();
-    data.retain(|key, _| names::config_version(key).is_some());
-    // The last key is the newest version, which is the only one that has every listener.
-    let config = data.values().rev().find_map(|text| parse_config(text));
+    let text = stored_config(&config_map);
+    let config = text.and_then(parse_config);
     let forwarding_listeners = config.as_ref().map(forwarding_listener_names);
     let mesh = config.as_ref().and_then(|config| Some(config.mesh.as_ref()?.access.clone()));
     let listeners = config.as_ref().map(ListenerSummary::list).unwrap_or_default();
@@ -55,7 +56,7 @@ pub(crate) async fn fetch_applied_config(
         }
     }
     Ok(Some(AppliedConfig {
-        desired: DesiredConfig::new(generation, data.values()),
+        desired: DesiredConfig::new(generation, text.unwrap_or_default()),
         unapplied_generation: applied_generation
             .is_some_and(|applied_generation| applied_generation != generation)
             .then_some(generation),

@@ -1,18 +1,12 @@
-//! Finds the listeners that have no healthy backend. They are derived from the sidecar's metrics, which every
-//! release serves.
+//! Finds the listeners that have no healthy backend. They are derived from the sidecar's metrics.
 
 use std::fmt;
 
-use crds::diagnosis::{Code, SidecarProblem};
-use kube::Client;
 use operator_injection::sidecar_report::sanitize;
 use serde::Serialize;
 use top_view::{ListenerReport, MetricsSource, Report, SiteState};
 
-use super::{
-    applied_config::{AppliedConfig, fetch_applied_config},
-    pod_proxy::PodProxy,
-};
+use super::{applied_config::AppliedConfig, pod_proxy::PodProxy};
 
 /// A listener without a healthy backend.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -51,26 +45,4 @@ pub(crate) async fn fetch_unhealthy_listeners(
         .collect();
     let is_complete = forwarding.is_some() || report.listeners.iter().all(|listener| count(listener) > 0);
     (is_complete || !unhealthy.is_empty()).then_some(unhealthy)
-}
-
-/// Returns the listeners without a healthy backend as problems, for a sidecar that does not report those itself.
-pub(super) async fn fetch_older_sidecar_problems(
-    client: &Client,
-    sidecar: &PodProxy,
-    namespace: &str,
-    policy: &str,
-) -> Vec<SidecarProblem> {
-    let applied = fetch_applied_config(client, namespace, policy).await.ok().flatten();
-    let unhealthy = fetch_unhealthy_listeners(sidecar, applied.as_ref()).await.unwrap_or_default();
-    let fix =
-        "check that its servers exist and are running, and that the listener's port and `health` match them";
-    let describe = |listener: &UnhealthyListener| {
-        SidecarProblem::new(
-            Code::NoBackends,
-            format!("listener {}", listener.name),
-            listener.to_string(),
-            fix,
-        )
-    };
-    unhealthy.iter().map(describe).collect()
 }

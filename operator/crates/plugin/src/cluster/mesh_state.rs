@@ -7,8 +7,8 @@ use crds::{
     settings::{MeshAccess, MeshMode, names_account},
     units::IpNetwork,
 };
-use operator_diagnosis::traffic::{MeshSurvey, NO_MESH_REPORT, SurveyedPod};
-use operator_injection::sidecar_report::{MeshSummary, OLD_SIDECAR_PROBLEM, sanitize};
+use operator_diagnosis::traffic::{MeshSurvey, SurveyedPod};
+use operator_injection::sidecar_report::{MeshSummary, sanitize};
 use serde::Serialize;
 
 #[derive(Debug, Default, Serialize)]
@@ -49,7 +49,6 @@ impl PodMeshState {
         }
         let state = Self {
             capture: pod.capture,
-            open_ports: pod.open,
             skip_ports: pod.skip_ports,
             skip_networks: pod.skip_networks,
             exempt_containers: pod.exempt.iter().map(|name| sanitize(name)).collect(),
@@ -63,11 +62,8 @@ impl PodMeshState {
         let mut unreachable = survey.unreachable.iter();
         let missing =
             unreachable.find(|pod| pod.pod == surveyed.name && pod.namespace == surveyed.namespace());
-        let problem = match missing.map_or("the pod has not started", |pod| &pod.reason) {
-            NO_MESH_REPORT => OLD_SIDECAR_PROBLEM.to_owned(),
-            reason => format!("mode unknown: {reason}"),
-        };
-        Some(Self { problem: Some(problem), ..state })
+        let reason = missing.map_or("the pod has not started", |pod| &pod.reason);
+        Some(Self { problem: Some(format!("mode unknown: {reason}")), ..state })
     }
 
     fn with_report(mut self, report: &MeshReport, access: &MeshAccess) -> Self {
@@ -94,8 +90,7 @@ impl fmt::Display for PodMeshState {
             Some(MeshCapture::Transparent) if self.mode == Some(MeshMode::Strict) => {
                 "Redirect, plaintext ports closed"
             }
-            Some(MeshCapture::Transparent | MeshCapture::Redirect) => "Redirect",
-            Some(MeshCapture::Filtered) => "Redirect, plaintext ports closed",
+            Some(MeshCapture::Transparent) => "Redirect",
         })?;
         write_list(f, " except", &self.open_ports)?;
         write_list(f, ", admits plaintext from", &self.open_networks)?;
@@ -137,7 +132,7 @@ mod tests {
                 "Strict",
                 "Redirect, plaintext ports closed except 9090, admits plaintext from 10.8.0.0/16",
             ),
-            (MeshCapture::Redirect, "Strict", "Redirect, plaintext only sampled"),
+            (MeshCapture::HostsFile, "Strict", "HostsFile, plaintext only sampled"),
         ] {
             let report = serde_json::from_value(json!({"mode": mode, "account": "shop/web"})).unwrap();
             let state = PodMeshState { capture: Some(capture), ..PodMeshState::default() };

@@ -23,7 +23,6 @@ use operator_injection::index::MaybeParsed;
 use tokio::time::Instant;
 
 use super::{
-    health::fetch_older_sidecar_problems,
     listing::{list_all, scoped_api},
     pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
     workloads,
@@ -140,20 +139,17 @@ impl Observation {
         let deadline = Instant::now() + time_limit;
         let mut queries = Vec::new();
         for (index, pod) in self.survey.pods.iter().enumerate().filter(|(_, pod)| is_selected(pod)) {
-            let Some(policy) = pod.policy_name.clone() else { continue };
+            if pod.policy_name.is_none() {
+                continue;
+            }
             let sidecar = PodProxy::new(client, pod.namespace(), &pod.name);
-            let (client, namespace) = (client.clone(), pod.namespace().to_owned());
             let is_down = pod.state.is_sidecar_down();
             queries.push(async move {
                 if is_down || Instant::now() >= deadline {
                     return (index, Err(OUT_OF_TIME.to_owned()), Vec::new());
                 }
                 let status = sidecar.query_status().await;
-                let mut problems = status.as_ref().map(|status| status.problems()).unwrap_or_default();
-                if status.as_ref().is_ok_and(|status| !status.has_typed_problems()) {
-                    problems
-                        .extend(fetch_older_sidecar_problems(&client, &sidecar, &namespace, &policy).await);
-                }
+                let problems = status.as_ref().map(|status| status.problems()).unwrap_or_default();
                 (index, status, problems)
             });
         }

@@ -125,13 +125,11 @@ mod tests {
 
     #[test]
     fn status_shows_unapplied_and_deleted_policies() {
-        let report = SidecarReport::Status(SidecarStatus {
-            hash: Some(configuration_hash("new")),
-            ..Default::default()
-        });
+        let report =
+            SidecarReport(SidecarStatus { hash: Some(configuration_hash("new")), ..Default::default() });
         let describe = |unapplied_generation: Option<i64>, deleted_policies: &[&str]| {
             let applied = AppliedConfig {
-                desired: DesiredConfig::new(2, [&"new".to_owned()]),
+                desired: DesiredConfig::new(2, "new"),
                 unapplied_generation,
                 deleted_policies: deleted_policies.iter().map(|name| (*name).to_owned()).collect(),
                 forwarding_listeners: None,

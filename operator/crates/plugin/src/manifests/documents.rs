@@ -8,6 +8,7 @@ use std::{
     sync::OnceLock,
 };
 
+use encoding_rs::UTF_8;
 use serde_json::Value;
 
 use super::yaml::{self, YamlError};
@@ -78,7 +79,11 @@ pub(crate) fn read_documents(path: &Path) -> Result<Vec<Document>, DocumentError
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(DocumentError::TooLarge { path: path.to_owned() });
     }
-    let text = decode(bytes).ok_or_else(|| DocumentError::Encoding { path: path.to_owned() })?;
+    // A byte order mark, which Windows editors and shells write, overrides the encoding.
+    let (text, _, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed {
+        return Err(DocumentError::Encoding { path: path.to_owned() });
+    }
     parse(&text).map_err(|source| DocumentError::Yaml { path: path.to_owned(), source })
 }
 
@@ -96,21 +101,6 @@ fn read_limited(input: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     input.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
-}
-
-/// Decodes UTF-8 with or without a BOM, and UTF-16 with a BOM, as written by Windows editors and shells.
-fn decode(bytes: Vec<u8>) -> Option<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (units, rest) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = units.iter().map(|bytes| unit(*bytes)).collect();
-        rest.is_empty().then(|| String::from_utf16(&units).ok())?
-    };
-    match &bytes[..] {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        _ => String::from_utf8(bytes).ok(),
-    }
 }
 
 /// Parses a YAML stream. A document may also consist of concatenated JSON values.

@@ -12,12 +12,12 @@ use crds::{
 use kube::ResourceExt;
 use operator_injection::resolve::validate::policy_errors;
 use serde_json::Value;
+use validation::LineIndex;
 
 use super::{
     documents::{self, Document, DocumentError, all_objects, object_pointers},
     schema::{self, FieldError},
     templates::to_field_path,
-    yaml,
 };
 
 /// Maximum number of typos in a kind that is still recognized as a policy's.
@@ -156,8 +156,8 @@ fn locate_error(
     object: &Value,
     error: FieldError,
 ) -> LocatedFieldError {
-    let line =
-        1 + document.line_offset + yaml::line_of_pointer(&document.text, &format!("{pointer}{}", error.path));
+    let line = LineIndex::parse(&document.text).find_pointer_line(&format!("{pointer}{}", error.path));
+    let line = document.line_offset + line.unwrap_or(1);
     LocatedFieldError { file: path.to_owned(), line, object_name: documents::display_name(object), error }
 }
 

@@ -3,9 +3,8 @@
 
 use std::str::FromStr;
 
-use crds::json_pointer;
 use serde_json::{Map, Number, Value};
-use yaml_edit::{Document, Mapping, ScalarStyle, ScalarValue, Sequence, YamlNode, YamlValue};
+use yaml_edit::{Document, Mapping, ScalarStyle, ScalarValue, Sequence, YamlValue};
 
 /// An error from parsing a single YAML document.
 #[derive(Debug, thiserror::Error)]
@@ -30,34 +29,6 @@ pub(crate) fn parse(text: &str) -> Result<Value, YamlError> {
     let content_error = |error: &dyn std::error::Error| YamlError::Content(error.to_string());
     let document = Document::from_str(text).map_err(|error| content_error(&error))?;
     YamlValue::from_document(&document).map(to_json).map_err(|error| content_error(&error))
-}
-
-/// Returns the zero-based line of the field at a JSON pointer, or of its nearest existing ancestor.
-pub(crate) fn line_of_pointer(text: &str, pointer: &str) -> usize {
-    let Some(root) = Document::from_str(text).ok().and_then(|document| document.as_mapping()) else {
-        return 0;
-    };
-    let mut node = YamlNode::Mapping(root);
-    let mut start = node.byte_range().start;
-    for token in pointer.split('/').skip(1) {
-        let token = json_pointer::unescape(token);
-        let child = match &node {
-            YamlNode::Mapping(mapping) => mapping.find_entry_by_key(&*token).and_then(|entry| {
-                start = entry.key_node()?.byte_range().start;
-                entry.value_node()
-            }),
-            YamlNode::Sequence(sequence) => {
-                let item = token.parse().ok().and_then(|index| sequence.get(index));
-                start = item.as_ref().map_or(start, |item| item.byte_range().start);
-                item
-            }
-            _ => None,
-        };
-        let Some(child) = child else { break };
-        node = child;
-    }
-    let before = usize::try_from(start).ok().and_then(|start| text.get(..start)).unwrap_or_default();
-    before.bytes().filter(|byte| *byte == b'\n').count()
 }
 
 fn to_json(yaml: YamlValue) -> Value {

@@ -73,11 +73,7 @@ impl PodLine {
     }
 
     pub(crate) fn write_notice(&self, mut notes: impl Write) -> io::Result<()> {
-        let Self { pod, text } = self;
-        match text.contains("unrecognized subcommand") {
-            true => writeln!(notes, "{pod}: the sidecar is an older version without `tap`: restart the pod"),
-            false => writeln!(notes, "{pod}: {}", sanitize(text)),
-        }
+        writeln!(notes, "{}: {}", self.pod, sanitize(&self.text))
     }
 }
 

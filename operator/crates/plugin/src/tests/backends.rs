@@ -54,10 +54,10 @@ impl Fixture {
 
     /// Connects to a mock API server. Its pod `a` is the sidecar, and the user may not reach its pod `b`.
     fn connect(&self) -> Connection {
-        self.connect_as(true, false)
+        self.connect_as(true)
     }
 
-    fn connect_as(&self, may_read_config_map: bool, is_older_sidecar: bool) -> Connection {
+    fn connect_as(&self, may_read_config_map: bool) -> Connection {
         let admin_address = self.sidecar.admin_address;
         let config = std::fs::read_to_string(self.sidecar.config_path()).unwrap();
         let server = tower::service_fn(move |request: Request<Body>| {
@@ -68,7 +68,6 @@ impl Fixture {
                 "configmaps/sidecar-data" if may_read_config_map => {
                     Some(json!({"metadata": {}, "data": {"sidecar.v1.yaml": config}}).to_string())
                 }
-                "pods/a:15470/proxy/status" if is_older_sidecar => Some("{}".to_owned()),
                 _ => path.strip_prefix("pods/a:15470/proxy").map(|path| get(admin_address, path).unwrap().1),
             };
             let status = if body.is_some() { StatusCode::OK } else { StatusCode::FORBIDDEN };
@@ -106,20 +105,18 @@ async fn status_names_unhealthy_listeners() {
 #[tokio::test]
 async fn check_names_unhealthy_listeners() {
     let fixture = Fixture::start();
-    for is_older_sidecar in [false, true] {
-        let client = fixture.connect_as(true, is_older_sidecar).client;
-        let (findings, problems) = check_running(&client, Some("shop"), "shop", "").await;
-        let mut titles: Vec<_> =
-            problems.iter().map(|problem| (problem.title.replace(" of a", ""), problem.is_error())).collect();
-        titles.sort();
-        let expected = [
-            ("1 sidecar did not report", false),
-            ("Listener db has no healthy backend", true),
-            ("Listener empty has no healthy backend", true),
-        ];
-        assert_eq!(titles, expected.map(|(title, is_error)| (title.to_owned(), is_error)));
-        assert!(findings.iter().all(|finding| !finding.to_string().starts_with("ok")), "{findings:?}");
-    }
+    let client = fixture.connect().client;
+    let (findings, problems) = check_running(&client, Some("shop"), "shop", "").await;
+    let mut titles: Vec<_> =
+        problems.iter().map(|problem| (problem.title.replace(" of a", ""), problem.is_error())).collect();
+    titles.sort();
+    let expected = [
+        ("1 sidecar did not report", false),
+        ("Listener db has no healthy backend", true),
+        ("Listener empty has no healthy backend", true),
+    ];
+    assert_eq!(titles, expected.map(|(title, is_error)| (title.to_owned(), is_error)));
+    assert!(findings.iter().all(|finding| !finding.to_string().starts_with("ok")), "{findings:?}");
 }
 
 #[tokio::test]
@@ -135,15 +132,14 @@ async fn explain_names_unhealthy_listeners() {
 #[tokio::test]
 async fn check_needs_no_config_map() {
     let fixture = Fixture::start();
-    let (_, problems) =
-        check_running(&fixture.connect_as(false, false).client, Some("shop"), "shop", "").await;
+    let (_, problems) = check_running(&fixture.connect_as(false).client, Some("shop"), "shop", "").await;
     assert_eq!(problems.iter().filter(|problem| problem.is_error()).count(), 2, "{problems:#?}");
 }
 
 #[tokio::test]
 async fn explain_notes_unreadable_config_map() {
     let fixture = Fixture::start();
-    let connection = fixture.connect_as(false, false);
+    let connection = fixture.connect_as(false);
     let explanation = explain_pod(&connection, &serde_json::from_value(pod("a")).unwrap(), "").await;
     let mut out = Vec::new();
     OutputArgs::default().print(&explanation, &mut out).unwrap();

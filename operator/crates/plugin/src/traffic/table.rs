@@ -24,14 +24,14 @@ pub(crate) struct Table<'a> {
 
 impl Table<'_> {
     /// Writes aligned columns. Empty cells are shown as `-`, and cells without a title are left out.
-    pub(crate) fn write<const N: usize>(
+    pub(crate) fn write(
         &self,
         out: &mut dyn Write,
-        rows: impl Iterator<Item = [String; N]>,
+        rows: impl Iterator<Item = impl AsRef<[String]>>,
     ) -> io::Result<()> {
         let show = |cell: &str| if cell.is_empty() { "-".to_owned() } else { escape_line(cell).into_owned() };
         let mut lines: Vec<Vec<String>> = vec![self.titles.iter().copied().map(show).collect()];
-        lines.extend(rows.map(|row| row.iter().map(String::as_str).map(show).collect()));
+        lines.extend(rows.map(|row| row.as_ref().iter().map(String::as_str).map(show).collect()));
         let widest = |index: usize| lines.iter().map(|line| display_width(&line[index])).max().unwrap_or(0);
         let is_shown = |index: &usize| {
             self.titles[*index] != OMITTED_IF_EMPTY_TITLE

@@ -17,7 +17,7 @@ fn mock_response(path: &str, query: &str) -> (StatusCode, Value) {
     web["metadata"]["annotations"]["sidecar.io/not-captured"] =
         json!(r#"[{"name":"mail:8080","reason":"PortInUse","why":"container app uses port 8080 too"}]"#);
     let votes = json!({
-        "requests": 60, "failures": 9, "openConnections": 1, "latency": [0, 0, 60], "failedMethods": {"/Voting/VoteDoughnut": 9},
+        "requests": 60, "failures": 9, "openConnections": 1, "outcomes": {"serverError": 9}, "fineLatency": [0, 0, 0, 24, 36], "failedMethods": {"/Voting/VoteDoughnut": 9},
     });
     let body = match path.rsplit("/namespaces/shop/").next().unwrap() {
         "/api/v1/pods" if query.contains("10.0.0.9") => {
@@ -25,9 +25,9 @@ fn mock_response(path: &str, query: &str) -> (StatusCode, Value) {
             ingress["metadata"]["namespace"] = json!("ingress");
             list(&[ingress])
         }
-        "pods" if query.contains("app%3Dvoting") => list(&[pod("voting", 2, "Redirect")]),
+        "pods" if query.contains("app%3Dvoting") => list(&[pod("voting", 2, "HostsFile")]),
         "pods" | "/api/v1/pods" => {
-            list(&[web, pod("voting", 2, "Redirect"), pod("db", 3, ""), pod("hidden", 4, "Redirect")])
+            list(&[web, pod("voting", 2, "HostsFile"), pod("db", 3, ""), pod("hidden", 4, "HostsFile")])
         }
         "services" | "/api/v1/services" => list(&["db", "hidden", "voting", "web"].map(service)),
         "endpointslices" => list(&["db", "hidden", "voting", "web"].map(|name| {
@@ -179,7 +179,7 @@ fn allow_rules_respect_schema_limits() {
         (0..100).map(|number| format!("bank/teller-{number}")).chain(["bank/*".into(), "a b".into()]);
     let received: Vec<Value> = callers.map(|caller| inbound(&caller, "no", json!({"requests": 1}))).collect();
     let mut survey = MeshSurvey::default();
-    survey.add_pod(pod("no", 1, "Redirect"), Some(&received));
+    survey.add_pod(pod("no", 1, "HostsFile"), Some(&received));
     let edges = merge_edges(&survey);
     let view = TrafficView {
         home: None,
@@ -200,7 +200,7 @@ fn allow_rules_respect_schema_limits() {
 #[test]
 fn allow_rules_admit_health_port_only_for_callers() {
     let mut survey = MeshSurvey::default();
-    survey.add_pod(pod("cart", 1, "Redirect"), Some(&[inbound("shop/web", "cart", json!({"requests": 1}))]));
+    survey.add_pod(pod("cart", 1, "HostsFile"), Some(&[inbound("shop/web", "cart", json!({"requests": 1}))]));
     let checks = ["shop/web", "shop/idle"].map(|caller| inbound(caller, "cart", json!({"port": 8081})));
     survey.pods[0].report.as_mut().unwrap().health_checks = serde_json::from_value(json!(checks)).unwrap();
     let edges = merge_edges(&survey);

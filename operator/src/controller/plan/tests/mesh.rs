@@ -20,9 +20,9 @@ fn add_policy(index: &Index, spec: &str) -> Arc<PolicyInfo> {
 
 #[test]
 fn truncation_is_reported_only_for_pods_without_lookups() {
-    let index = index_with_services(3000);
+    let index = index_with_services(6000);
     let info = add_policy(&index, "{capture: Redirect, mesh: {default: Deny}}");
-    for (capture, reason) in [("Transparent", "Resolved"), ("Filtered", "DirectoryTruncated")] {
+    for (capture, reason) in [("Transparent", "Resolved"), ("HostsFile", "DirectoryTruncated")] {
         let record = json!({"capture": capture}).to_string();
         testing::add_pod(
             &index,
@@ -38,14 +38,18 @@ fn truncation_is_reported_only_for_pods_without_lookups() {
 }
 
 #[test]
-fn default_deny_applies_without_room_for_version_6() {
+fn default_deny_applies_to_stored_configuration_of_any_version() {
     let index = index_with_services(2500);
     let mut applied = plan(&add_policy(&index, "{mesh: {}}"), &index, &context(), None);
+    let mut stored = config_map(&applied).clone();
+    let text = stored.data.take().unwrap().remove(names::CONFIG_KEY).unwrap();
+    stored.data = Some(
+        [("sidecar.v1.yaml".to_owned(), "http: []".to_owned()), ("sidecar.v5.yaml".to_owned(), text)].into(),
+    );
     let info = add_policy(&index, "{mesh: {default: Deny}}");
-    applied.objects_to_apply =
-        plan_mesh_only(&info, &index, &context(), config_map(&applied)).unwrap().objects;
-    let (key, text) = config_map(&applied).data.as_ref().unwrap().last_key_value().unwrap();
-    let config = parse_config(text).unwrap();
-    assert_eq!(key, "sidecar.v5.yaml");
-    assert_eq!(json!(config.mesh.unwrap().access), json!({"allow": [{"to": ["*"], "from": []}]}));
+    applied.objects_to_apply = plan_mesh_only(&info, &index, &context(), &stored).unwrap().objects;
+    let data = config_map(&applied).data.as_ref().unwrap();
+    assert_eq!(Vec::from_iter(data.keys()), [names::CONFIG_KEY]);
+    let mesh = parse_config(&data[names::CONFIG_KEY]).unwrap().mesh.unwrap();
+    assert_eq!((json!(mesh.access), mesh.services.len()), (json!({"default": "Deny"}), 2500));
 }

@@ -52,7 +52,7 @@ fn plans_config_map_and_role_without_pods() {
     assert_eq!(object_names(&plan), ["ConfigMap a/sidecar-data", "Role a/sidecar-data"]);
     assert_eq!(plan.conditions.ready.status, ConditionStatus::True, "{:?}", plan.conditions);
 
-    let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v1.yaml"];
+    let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v8.yaml"];
     let config = parse_config(text).unwrap();
     assert_eq!(config.policy.unwrap().generation, 1);
     let issuer = config.identity.unwrap().issuer.unwrap().as_str().to_owned();
@@ -75,56 +75,6 @@ fn missing_identity_makes_policy_not_ready() {
         let ready = plan(&info, &index, &context(), None).conditions.ready;
         assert_eq!(ready.status, status, "{}", ready.message);
     }
-}
-
-#[test]
-fn captured_listeners_require_newer_config_version() {
-    let index = Index::default();
-    let info = testing::add_policy(&index, "a", "data", "backends: [{addresses: ['10.0.0.1:80']}]");
-    let mut policy = (**info.policy.as_ref().unwrap()).clone();
-    let capturing = serde_json::json!({"name": "db", "hostnames": ["db.example.com"], "port": 5432});
-    policy.spec.tcp = vec![serde_json::from_value(capturing).unwrap()];
-    let plan = plan(&info.with_policy(Arc::new(policy)), &index, &context(), None);
-    let listeners = |text: &String| -> Vec<String> {
-        let config = parse_config(text).unwrap();
-        config.listeners().map(|listener| listener.name.to_owned()).collect()
-    };
-    let versions: Vec<_> =
-        config_map(&plan).data.iter().flatten().map(|(key, text)| (key.as_str(), listeners(text))).collect();
-    let [web, db] = ["web", "db"].map(str::to_owned);
-    assert_eq!(versions, [("sidecar.v1.yaml", vec![web.clone()]), ("sidecar.v3.yaml", vec![web, db])]);
-}
-
-#[test]
-fn identity_listeners_require_newer_config_version() {
-    let index = Index::default();
-    let info = testing::add_policy(&index, "a", "data", "backends: [{addresses: ['10.0.0.1:80']}]");
-    let mut policy = (**info.policy.as_ref().unwrap()).clone();
-    let mut inbound = policy.spec.http[0].clone();
-    inbound.name = "inbound".to_owned();
-    inbound.port = Some(8443);
-    inbound.tls =
-        Some(serde_json::from_value(serde_json::json!({"identity": {"accounts": ["b/web"]}})).unwrap());
-    policy.spec.http.push(inbound);
-    let listeners = |policy: &SidecarPolicy| {
-        let info = PolicyInfo { policy: Ok(Arc::new(policy.clone())), ..(*info).clone() };
-        let plan = plan(&info, &index, &context(), None);
-        let data = config_map(&plan).data.clone().unwrap().into_iter();
-        let names = |config: &SidecarConfig| -> Vec<String> {
-            config.http.iter().map(|listener| listener.name.clone()).collect()
-        };
-        data.map(|(key, text)| (key, names(&parse_config(&text).unwrap()))).collect::<Vec<_>>()
-    };
-    let version = |number: u32, names: &[&str]| {
-        (format!("sidecar.v{number}.yaml"), names.iter().map(|name| (*name).to_owned()).collect())
-    };
-    assert_eq!(listeners(&policy), [version(1, &["web"]), version(2, &["web", "inbound"])]);
-    policy.spec.http.pop();
-    assert_eq!(
-        listeners(&policy),
-        [version(1, &["web"])],
-        "the newer version is dropped when no longer needed"
-    );
 }
 
 #[test]
@@ -189,7 +139,7 @@ fn kv_group_gets_peer_discovery_service() {
             ["ConfigMap a/sidecar-data", "Service a/sidecar-kv-data", "Role a/sidecar-data"]
         );
         assert_eq!(resources(role(&plan, "a")), ["configmaps", "endpointslices"]);
-        let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v1.yaml"];
+        let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v8.yaml"];
         let store = parse_config(text).unwrap().kv.unwrap();
         assert_eq!((store.group.as_str(), store.digest_key.as_deref()), ("a/data", Some("u-data")));
         let source = store.peers.unwrap().backends[0].source.clone();
@@ -212,7 +162,7 @@ fn cache_reader_discovers_members_of_other_policy() {
     assert!(info.referenced_services.contains(&ObjectKey::new("a", "sidecar-kv-disks")));
     let plan = plan(&info, &index, &context(), None);
     assert_eq!(object_names(&plan), ["ConfigMap a/sidecar-data", "Role a/sidecar-data"]);
-    let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v7.yaml"];
+    let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v8.yaml"];
     assert!(text.contains("sidecar-kv-disks") && text.contains("a/cache"), "{text}");
 }
 
@@ -245,7 +195,7 @@ fn removes_stale_role_binding_before_role() {
             uid: "u".to_owned(),
             digest: Default::default(),
             identity_bundle_digest: None,
-            config_hashes: Default::default(),
+            config_hash: None,
             mesh: None,
             store: None,
         })
@@ -274,7 +224,7 @@ fn rejected_policy_changes_nothing() {
             uid: "u".to_owned(),
             digest: Default::default(),
             identity_bundle_digest: None,
-            config_hashes: Default::default(),
+            config_hash: None,
             mesh: None,
             store: None,
         }),
@@ -301,7 +251,7 @@ fn keeps_previous_backend_unless_permission_revoked() {
     index.namespaces.set(ObjectKey::new("", "b"), Some(NamespaceInfo::from_export_annotation("a")));
     testing::add_service(&index, "b", "web", &[("http", 80)]);
     let config = |plan: &ReconcilePlan| -> SidecarConfig {
-        parse_config(&config_map(plan).data.as_ref().unwrap()["sidecar.v1.yaml"]).unwrap()
+        parse_config(&config_map(plan).data.as_ref().unwrap()["sidecar.v8.yaml"]).unwrap()
     };
     let to_applied = |plan: &ReconcilePlan| LastAppliedConfig { config: config(plan), ..Default::default() };
     let valid = testing::add_policy(
@@ -362,7 +312,7 @@ fn combined_policies_get_separate_config_map() {
     let combined = plan_for("data+extra");
     let kinds: Vec<OwnedKind> = combined.objects_to_apply.iter().map(DesiredObject::kind).collect();
     assert_eq!(kinds, [OwnedKind::ConfigMap, OwnedKind::Role, OwnedKind::RoleBinding]);
-    let text = &config_map(&combined).data.as_ref().unwrap()["sidecar.v1.yaml"];
+    let text = &config_map(&combined).data.as_ref().unwrap()["sidecar.v8.yaml"];
     let config = parse_config(text).unwrap();
     let listeners: Vec<_> = config.listeners().map(|listener| (listener.name, listener.port)).collect();
     assert_eq!(listeners, [("web", 8000), ("s3", 9000)]);
@@ -386,7 +336,7 @@ fn combined_policies_get_separate_config_map() {
     let applied = LastAppliedConfig::from_config_map(config_map(&combined)).unwrap();
     testing::add_policy(&index, "a", "data", "backends: [{addresses: ['10.0.0.3:80']}]");
     let after_deletion = plan(&index.policy(&key("data+extra")).unwrap(), &index, &context(), Some(&applied));
-    let text = &config_map(&after_deletion).data.as_ref().unwrap()["sidecar.v1.yaml"];
+    let text = &config_map(&after_deletion).data.as_ref().unwrap()["sidecar.v8.yaml"];
     assert!(text.contains("10.0.0.3:80") && text.contains("10.0.0.2:80"), "{text}");
     index.policies.set(key("data"), None);
     assert!(index.policy(&key("data+extra")).is_none(), "both policies are deleted");
@@ -428,7 +378,7 @@ fn injected_pod_follows_edits_despite_selector_change() {
     };
     let ports = || -> Vec<u16> {
         let plan = plan(&index.policy(&key("data+one+two")).unwrap(), &index, &context(), None);
-        let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v1.yaml"];
+        let text = &config_map(&plan).data.as_ref().unwrap()["sidecar.v8.yaml"];
         let config = parse_config(text).unwrap();
         config.listeners().map(|listener| listener.port).collect()
     };

@@ -6,13 +6,7 @@
 //!
 //! `make test-versions` sets OLDER_SIDECARS to the paths of earlier builds, which must accept them too.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    env, fs,
-    net::Ipv4Addr,
-    path::Path,
-    process::Command,
-};
+use std::{collections::BTreeMap, env, fs, net::Ipv4Addr, path::Path, process::Command};
 
 use operator_injection::index::MaybeParsed;
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
@@ -52,13 +46,19 @@ fn plan_spec(spec: &Value) -> Option<ReconcilePlan> {
 fn sidecar_errors(text: &str) -> Vec<String> {
     let admin = (Ipv4Addr::UNSPECIFIED, names::ADMIN_PORT).into();
     let problems = match sidecar_core::config::load(text.as_bytes(), admin) {
-        Ok(loaded) => sidecar::runtime::check::validate_files(text, &loaded.config).unwrap(),
+        Ok(loaded) => {
+            let mut problems = sidecar::runtime::check::validate_files(text, &loaded.config).unwrap();
+            problems.extend(
+                loaded.warnings.into_iter().filter(|warning| warning.remedy.contains("restart the pod")),
+            );
+            problems
+        }
         Err(rejected) => rejected.problems,
     };
     problems.iter().map(ToString::to_string).filter(|error| !needs_mount(error)).collect()
 }
 
-/// Runs another build's `sidecar check` on a ConfigMap's files, of which it picks the newest that it supports.
+/// Runs another build's `sidecar check` on a ConfigMap's files.
 fn older_sidecar_errors(sidecar: &Path, files: &BTreeMap<String, String>) -> Vec<String> {
     let directory = tempfile::tempdir().unwrap();
     for (name, text) in files {
@@ -92,18 +92,15 @@ proptest! {
     fn sidecars_load_every_accepted_policy(seeds in vec(any::<u64>(), 80)) {
         let mut spec = base_spec();
         let mut accepted = 0;
-        let mut checked = HashSet::new();
         for seed in &seeds {
             let changed = mutate(&spec, *seed);
             let Some(plan) = plan_spec(&changed) else { continue };
             let Some(DesiredObject::ConfigMap(config_map)) = plan.objects_to_apply.first() else { continue };
             let files = config_map.data.as_ref().unwrap();
-            for sidecar in env::var_os("OLDER_SIDECARS").iter().flat_map(env::split_paths) {
-                prop_assert_eq!(older_sidecar_errors(&sidecar, files), [""; 0], "{:?} on {}", sidecar, changed);
-            }
-            // Most steps leave some versions of the configuration unchanged.
-            for (key, text) in files.iter().filter(|(_, text)| checked.insert((*text).clone())) {
-                prop_assert_eq!(sidecar_errors(text), [""; 0], "{} of {}", key, changed);
+            prop_assert_eq!(Vec::from_iter(files.keys()), [names::CONFIG_KEY]);
+            prop_assert_eq!(sidecar_errors(&files[names::CONFIG_KEY]), [""; 0], "{}", changed);
+            if let Some(sidecar) = env::var_os("PREVIOUS_SIDECAR") {
+                prop_assert_eq!(older_sidecar_errors(Path::new(&sidecar), files), [""; 0], "{}", changed);
             }
             accepted += 1;
             spec = changed;

@@ -88,7 +88,6 @@ pub(super) fn start(
     let is_long = target.len() > MAX_SHORT_TARGET_LEN;
     let encrypted = attempt.as_ref().and_then(|attempt| {
         let json = serde_json::to_vec(attempt).ok()?;
-        // Older replicas can read only plain JSON.
         oidc.encrypt("attempt", &if is_long { deflate(&json)? } else { json })
     });
     let (Some(attempt), Some(encrypted)) = (attempt, encrypted) else {

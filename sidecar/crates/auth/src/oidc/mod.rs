@@ -635,8 +635,7 @@ impl OidcClient {
         compression::decode(&self.decrypt("session", value)?)
     }
 
-    /// Encrypts a session for a cookie. Compression is the last resort, because it costs work on every request
-    /// and replicas of earlier releases cannot read the result.
+    /// Encrypts a session for a cookie. Compression is the last resort, because it costs work on every request.
     fn encrypt_session(&self, session: &Session) -> Option<String> {
         let has_hint = session.id_token.is_some() && !self.session_policy.requires_id_token;
         let without_hint = has_hint.then(|| Session { id_token: None, ..session.clone() });

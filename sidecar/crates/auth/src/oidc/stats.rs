@@ -10,6 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use prometheus_client::encoding::DescriptorEncoder;
 use sidecar_core::telemetry::series::{self, MetricValue};
+use sidecar_net::limits::LogThrottle;
 use tokio::time::Instant;
 
 crds::metrics! {
@@ -29,7 +30,7 @@ crds::metrics! {
 const FAILURE_REPORT_DURATION: Duration = Duration::from_secs(15 * 60);
 
 /// Minimum interval between log lines about errors that any client can provoke.
-const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
+const REJECTION_LOG_INTERVAL_SECS: u64 = 10;
 
 const OUTCOME_LABELS: [&str; 3] = ["allowed", "denied", "failed"];
 
@@ -48,7 +49,7 @@ pub(super) struct LoginStats {
     logins: OutcomeCounters,
     refreshes: OutcomeCounters,
     last_failure: Mutex<Option<(Instant, String)>>,
-    last_logged_rejection: Mutex<Option<Instant>>,
+    rejection_log_throttle: LogThrottle<REJECTION_LOG_INTERVAL_SECS>,
 }
 
 impl LoginStats {
@@ -66,12 +67,7 @@ impl LoginStats {
     /// Records a login that the issuer rejected. Returns `true` if it should be logged.
     pub(super) fn record_rejection(&self) -> bool {
         self.logins[LoginOutcome::Denied as usize].fetch_add(1, Ordering::Relaxed);
-        let mut last = self.last_logged_rejection.lock();
-        let is_due = last.is_none_or(|last| last.elapsed() >= REJECTION_LOG_INTERVAL);
-        if is_due {
-            *last = Some(Instant::now());
-        }
-        is_due
+        self.rejection_log_throttle.should_log()
     }
 
     pub(super) fn record_refresh(&self, outcome: LoginOutcome) {
@@ -120,7 +116,7 @@ mod tests {
     async fn rejection_logging_is_throttled() {
         let stats = LoginStats::default();
         assert_eq!([stats.record_rejection(), stats.record_rejection()], [true, false]);
-        advance(REJECTION_LOG_INTERVAL).await;
+        advance(Duration::from_secs(REJECTION_LOG_INTERVAL_SECS)).await;
         assert!(stats.record_rejection());
     }
 }

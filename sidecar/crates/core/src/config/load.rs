@@ -2,10 +2,9 @@
 
 use std::{net::SocketAddr, panic, thread};
 
-use crds::config::SidecarConfig;
 use validation::{ValidatedConfig, Validator};
 
-use super::{InvalidConfig, KV_STORE_DISPLAY_NAME, Problem, RuntimeConfig};
+use super::{InvalidConfig, Problem, RuntimeConfig, unknown_fields::BlockedParts};
 
 /// As large as the stack of a main thread.
 const PARSER_STACK_SIZE: usize = 8 << 20;
@@ -31,27 +30,9 @@ pub fn load_strict(bytes: &[u8], admin: SocketAddr) -> Result<ConfigWithWarnings
 }
 
 fn load_with(validator: &Validator, bytes: &[u8]) -> Result<ConfigWithWarnings, InvalidConfig> {
-    let ValidatedConfig { config, warnings, unknown_security_fields } = validator.validate(bytes)?;
-    let blocked = blocked_listeners(&config, unknown_security_fields);
+    let ValidatedConfig { config, warnings, unknown_fields } = validator.validate(bytes)?;
+    let blocked = BlockedParts::new(&config, unknown_fields);
     Ok(ConfigWithWarnings { config: RuntimeConfig::new(config, blocked), warnings })
-}
-
-/// Pairs each unknown security field with the name of the listener (or key-value store) that contains it.
-fn blocked_listeners(
-    config: &SidecarConfig,
-    unknown_security_fields: Vec<Problem>,
-) -> Vec<(String, Problem)> {
-    let owner = |problem: &Problem| {
-        let is_under =
-            |owner: &str| problem.path.strip_prefix(owner).is_some_and(|rest| rest.starts_with('.'));
-        let mut listeners = config.listeners();
-        let listener = listeners.find(|listener| is_under(&listener.field_path()));
-        listener
-            .map(|listener| listener.name)
-            .or(is_under("kv").then_some(KV_STORE_DISPLAY_NAME))
-            .map(str::to_owned)
-    };
-    unknown_security_fields.into_iter().filter_map(|problem| Some((owner(&problem)?, problem))).collect()
 }
 
 /// Runs `work` on a thread of its own if one can be started. The allocator gives each thread separate pages, so

@@ -3,9 +3,12 @@
 //! The policy's generation cannot order all versions, because the rules may come from a combined policy. The
 //! tracker therefore remembers which versions it has replaced, and never returns to one for the mounted file.
 
-use std::{collections::VecDeque, net::SocketAddr};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    net::SocketAddr,
+};
 
-use crds::config::{MeshAccess, MeshMode, PolicyReference};
+use crds::config::{MeshAccess, MeshAllowRule, MeshDefault, MeshMode, PolicyReference};
 use serde::{Deserialize, Serialize};
 use validation::Validator;
 
@@ -21,6 +24,9 @@ pub struct AccessVersion {
     pub access: Option<MeshAccess>,
     policy: Option<PolicyReference>,
     fingerprint: u64,
+    /// Whether a newer operator has written a field that may restrict the rules.
+    #[serde(skip)]
+    has_unknown_field: bool,
 }
 
 /// Chooses among the versions from all sources. Its serialized form carries that choice across a restart.
@@ -49,13 +55,15 @@ impl AccessVersion {
     pub fn read(bytes: &[u8], admin: SocketAddr) -> Option<Self> {
         let parsed = on_new_thread(|| {
             let validator = Validator::new(admin).with_template_errors_as_warnings();
-            validator.validate_mesh_access(bytes).or_else(|| Some(validator.validate(bytes).ok()?.config))
+            validator.validate_mesh_access(bytes).or_else(|| validator.validate(bytes).ok())
         })?;
         // The values are copied so that the parser's memory pages can be released.
         sidecar_base::release_free_memory();
+        let is_in_rules = |path: &str| path.starts_with("mesh.") && !path.starts_with("mesh.services[");
         Some(Self {
-            access: parsed.mesh.as_ref().map(|mesh| mesh.access.clone()),
-            policy: parsed.policy.clone(),
+            has_unknown_field: parsed.unknown_fields.iter().any(|field| is_in_rules(&field.path)),
+            access: parsed.config.mesh.as_ref().map(|mesh| mesh.access.clone()),
+            policy: parsed.config.policy.clone(),
             fingerprint: crds::admin::config_fingerprint(bytes),
         })
     }
@@ -92,8 +100,13 @@ impl AccessTracker {
     }
 
     /// Records that a source has this version.
-    pub fn observe(&mut self, origin: ConfigOrigin, version: AccessVersion) {
+    pub fn observe(&mut self, origin: ConfigOrigin, mut version: AccessVersion) {
         self.unconfirmed = None;
+        if let Some(access) = version.access.as_mut().filter(|_| version.has_unknown_field) {
+            let nobody = MeshAccess { default: MeshDefault::Deny, ..MeshAccess::default() };
+            let previous = self.current.as_ref().and_then(|current| current.access.as_ref());
+            remove_new_grants(access, previous.unwrap_or(&nobody));
+        }
         if origin == ConfigOrigin::File {
             self.observe_file(version);
             self.has_read_file = true;
@@ -151,9 +164,107 @@ impl AccessTracker {
     }
 }
 
+/// Limits `access` to the calls that `previous` admits too, so that only its revocations take effect.
+fn remove_new_grants(access: &mut MeshAccess, previous: &MeshAccess) {
+    let restricted: BTreeSet<&String> = previous.allow.iter().flat_map(|rule| &rule.to).collect();
+    let overlaps =
+        |account: &String| restricted.iter().any(|old| account == "*" || *old == "*" || *old == account);
+    for MeshAllowRule { to, from, networks, ports, requests } in &mut access.allow {
+        let same =
+            previous.allow.iter().filter(|old| (&old.to, &old.ports, &old.requests) == (to, ports, requests));
+        if previous.default == MeshDefault::Deny || to.iter().any(overlaps) {
+            from.retain(|caller| same.clone().any(|old| old.from.contains(caller)));
+        }
+        networks.retain(|network| same.clone().any(|old| old.networks.contains(network)));
+    }
+    // A rule without callers keeps its accounts restricted.
+    let is_named = |account: &&String| access.allow.iter().any(|rule| rule.to.contains(account));
+    let to: Vec<String> = restricted.iter().copied().filter(|account| !is_named(account)).cloned().collect();
+    access.allow.extend((!to.is_empty()).then(|| MeshAllowRule { to, ..MeshAllowRule::default() }));
+    access.open.retain(|rule| previous.open.contains(rule));
+    if previous.default == MeshDefault::Deny {
+        access.default = MeshDefault::Deny;
+    }
+    if previous.mode == MeshMode::Strict {
+        access.mode = MeshMode::Strict;
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use crds::config::{MeshCall, MeshDecision};
+    use serde_json::{Value, json};
+
     use super::{ConfigOrigin::*, MeshMode::*, *};
+
+    fn enforce(tracker: &mut AccessTracker, mesh: &Value) -> MeshAccess {
+        let text = json!({"policy": {"namespace": "shop", "name": "b", "generation": 1}, "mesh": mesh});
+        tracker.observe(
+            Api,
+            AccessVersion::read(text.to_string().as_bytes(), ([127, 0, 0, 1], 1).into()).unwrap(),
+        );
+        tracker.enforced_access(None, false).unwrap()
+    }
+
+    fn admitted_calls(access: &MeshAccess) -> BTreeSet<String> {
+        let mut admitted = BTreeSet::new();
+        for caller in [None, Some(("shop", "x")), Some(("shop", "y"))] {
+            for (callee, port) in [("a", 1), ("a", 2), ("b", 1), ("b", 2), ("c", 1)] {
+                let source = Some([10, 0, 0, 1].into());
+                let call = MeshCall { caller, source, callee: ("shop", callee), port, port_names: &[] };
+                admitted.extend((access.decide(&call) != MeshDecision::Deny).then(|| format!("{call:?}")));
+            }
+        }
+        admitted
+    }
+
+    fn random_mesh(rng: &mut fastrand::Rng) -> Value {
+        let mut pick = |choices: Value| rng.choice(choices.as_array().unwrap()).unwrap().clone();
+        let mut rule = || {
+            json!({
+                "to": pick(json!([["a"], ["a"], ["b"], ["a", "b"], ["*"]])),
+                "from": pick(json!([[], ["shop/x"], ["shop/x", "shop/y"]])),
+                "networks": pick(json!([[], [], ["10.0.0.0/8"]])),
+                "ports": pick(json!([[], [], [1]])),
+            })
+        };
+        let (one, other) = (rule(), rule());
+        json!({
+            "allow": pick(json!([[], [one], [one, other]])),
+            "default": pick(json!(["Allow", "Deny"])),
+            "open": pick(json!([[], [], [{"ports": [2]}]])),
+        })
+    }
+
+    #[test]
+    fn rules_with_unknown_field_revoke_but_never_grant() {
+        for seed in 0..2000 {
+            let rng = &mut fastrand::Rng::with_seed(seed);
+            let [old, new]: [MeshAccess; 2] =
+                [(); 2].map(|()| serde_json::from_value(random_mesh(rng)).unwrap());
+            let (mut limited, mut unchanged) = (new.clone(), old.clone());
+            remove_new_grants(&mut limited, &old);
+            remove_new_grants(&mut unchanged, &old);
+            assert!(
+                admitted_calls(&limited).is_subset(&(&admitted_calls(&old) & &admitted_calls(&new))),
+                "{seed}"
+            );
+            assert_eq!(unchanged, old, "{seed}");
+        }
+    }
+
+    #[test]
+    fn unknown_field_keeps_remaining_callers_and_strict_mode() {
+        let mesh = |mode, from| json!({"mode": mode, "allow": [{"to": ["a"], "from": from, "requests": [{"method": "GET"}]}]});
+        for pointer in ["", "/allow/0", "/allow/0/requests/0"] {
+            let mut tracker = AccessTracker::default();
+            enforce(&mut tracker, &mesh(Strict, ["shop/x", "shop/y"].as_slice()));
+            let mut newer = mesh(Permissive, &["shop/x", "shop/z"]);
+            newer.pointer_mut(pointer).unwrap()["newer"] = true.into();
+            assert_eq!(json!(enforce(&mut tracker, &newer)), mesh(Strict, &["shop/x"]), "{pointer}");
+            assert_eq!(admitted_calls(&enforce(&mut AccessTracker::default(), &newer)), BTreeSet::new());
+        }
+    }
 
     #[test]
     fn new_pod_waits_for_strict_mode_of_combined_policy() {

@@ -5,6 +5,7 @@ mod kv;
 mod load;
 mod mesh_access;
 pub mod source;
+mod unknown_fields;
 mod validated;
 
 #[cfg(test)]

@@ -22,21 +22,21 @@ use crds::{
 };
 use sidecar_net::{ListenerEndpoint, wildcard_address};
 
-use super::{KvSocket, Problem};
+use super::{KvSocket, unknown_fields::BlockedParts};
 
 /// A configuration that passed validation. Only [`load`](super::load) constructs one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RuntimeConfig {
     policy: Option<PolicyReference>,
     drain_timeout: Duration,
-    identity: Option<Identity>,
-    needs_identity: bool,
+    pub(super) identity: Option<Identity>,
+    pub(super) needs_identity: bool,
     pub(super) listeners: Vec<ValidatedListener>,
-    mesh: Option<Arc<Mesh>>,
+    pub(super) mesh: Option<Arc<Mesh>>,
     kv: Option<KvStore>,
-    files: Option<Files>,
-    aws_credentials: Option<AwsCredentials>,
-    blocked_listeners: Vec<(String, Problem)>,
+    pub(super) files: Option<Files>,
+    pub(super) aws_credentials: Option<AwsCredentials>,
+    pub(super) blocked: BlockedParts,
 }
 
 /// A validated listener with a unique name and address. The settings are large and shared by everything that
@@ -58,9 +58,8 @@ pub struct MeshEntry {
 }
 
 impl RuntimeConfig {
-    /// Wraps a configuration that has passed validation. `blocked` names each listener that must not be
-    /// opened, with the reason.
-    pub(super) fn new(config: SidecarConfig, blocked: Vec<(String, Problem)>) -> Self {
+    /// Wraps a configuration that has passed validation.
+    pub(super) fn new(config: SidecarConfig, blocked: BlockedParts) -> Self {
         let needs_identity = config.needs_identity();
         let http = config.http.into_iter().map(|listener| ValidatedListener::Http(Arc::new(listener)));
         let tcp = config.tcp.into_iter().map(|listener| ValidatedListener::Tcp(Arc::new(listener)));
@@ -76,7 +75,7 @@ impl RuntimeConfig {
             kv: config.kv,
             files: config.files,
             aws_credentials: config.aws_credentials,
-            blocked_listeners: blocked,
+            blocked,
         }
     }
 
@@ -140,12 +139,6 @@ impl RuntimeConfig {
             let index = preceding.filter(|other| discriminant(*other) == discriminant(listener)).count();
             Some((listener.protocol_independent_view(index)?, listener))
         })
-    }
-
-    /// Returns the reason why a listener (or [the key-value store](super::KV_STORE_DISPLAY_NAME)) must not be
-    /// opened, if its security settings contain an unknown field.
-    pub fn blocked_reason(&self, listener: &str) -> Option<&Problem> {
-        self.blocked_listeners.iter().find(|(name, _)| name == listener).map(|(_, problem)| problem)
     }
 
     pub fn mesh(&self) -> Option<&Arc<Mesh>> {

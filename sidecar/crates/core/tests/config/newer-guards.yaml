@@ -1,4 +1,4 @@
-# Written by an operator that knows more: only the listeners whose guards are not known in full are left as they were.
+# Written by an operator that knows more: every listener with an unknown field is left as it was.
 policy: {namespace: analytics, name: data, generation: 4}
 http:
 - name: web

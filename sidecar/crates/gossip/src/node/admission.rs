@@ -118,8 +118,7 @@ impl Node {
     /// rejected.
     ///
     /// This is higher than the limit for client deletes. During a partition, each side can fill up to the
-    /// client limit, and the tombstones of both must fit afterward. Older releases also used different
-    /// limits.
+    /// client limit, and the tombstones of both must fit afterward.
     pub(super) fn tombstone_hard_limit(&self) -> usize {
         self.settings.max_size.saturating_add(2 * self.tombstone_soft_limit())
     }

@@ -33,8 +33,6 @@ pub(super) struct PeerConnection {
     pub(super) awaiting_reply_since: Option<Duration>,
     /// The peer's boot ID, known once its `Hello` has arrived.
     pub(super) peer_boot_id: Option<u64>,
-    /// The newest protocol version that both sides speak, or 0 before the peer's `Hello`.
-    pub(super) protocol_version: u8,
     /// The peer's latest offer, or `None` if its release does not pass on share IDs.
     pub(super) share_offer: Option<ShareOffer>,
     pub(super) peer_info: Option<NodeInfo>,
@@ -74,7 +72,6 @@ impl PeerConnection {
             last_round_at: None,
             awaiting_reply_since: None,
             peer_boot_id: None,
-            protocol_version: 0,
             share_offer: None,
             peer_info: None,
             peer_root_digest: None,

@@ -293,32 +293,6 @@ mod tests {
     }
 
     #[test]
-    fn estimates_deadline_from_old_peer() {
-        for skew in [0, 3_600_000] {
-            let mut world = start_group(1);
-            let timestamp = Timestamp::from_millis(world.clock(0).wall_millis);
-            let host = join(&mut world, skew);
-            world.run(20 * SECOND);
-            let item = |key, total| WireEntry {
-                key,
-                timestamp,
-                boot_id: 1,
-                value: Some(b"1"),
-                ttl: Some(Ttl::new(total)),
-            };
-            world.with_node(host, |node, now| {
-                node.merge(now, &item(b"live", 30 * SECOND));
-                node.merge(now, &item(b"expired", 15 * SECOND));
-            });
-            assert!(!has_key(&world, host, b"expired"));
-            world.run(9 * SECOND);
-            assert!(has_key(&world, host, b"live"), "skew {skew}");
-            world.run(2 * SECOND);
-            assert!(!has_key(&world, host, b"live"), "skew {skew}");
-        }
-    }
-
-    #[test]
     fn renewal_is_invisible_on_all_nodes() {
         let mut world = start_group(3);
         put(&mut world, 0, b"a", TTL);
@@ -365,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn adopts_origin_of_renewal_by_old_peer() {
+    fn adopts_earlier_origin_of_renewal() {
         let mut world = start_group(1);
         put(&mut world, 0, b"a", TTL);
         world.with_node(0, |node, now| {
@@ -378,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn restores_origin_dropped_by_old_peer() {
+    fn keeps_earliest_origin_of_one_write() {
         let mut world = start_group(1);
         world.with_node(0, |node, now| {
             let timestamp = Timestamp::from_millis(now.wall_millis);

@@ -15,9 +15,6 @@ use crate::{
     store::{EntryId, TimeWindow},
 };
 
-/// The first protocol version whose nodes do not add to sealed shares.
-const FOLDING_MIN_VERSION: u8 = 5;
-
 /// Sealed shares must be unchanged for this long, so that a process that is no longer listed can still return.
 const FOLD_DELAY_MILLIS: u64 = 24 * 3_600_000;
 
@@ -76,10 +73,9 @@ impl Folding {
     }
 
     /// Records a complete round that this node began at `start_clock`.
-    pub(super) fn record_round(&mut self, now: Now, peer: u64, protocol_version: u8, start_clock: Timestamp) {
+    pub(super) fn record_round(&mut self, now: Now, peer: u64, start_clock: Timestamp) {
         if let Phase::Syncing(pass) = &mut self.phase
             && start_clock >= pass.started_at
-            && protocol_version >= FOLDING_MIN_VERSION
             && pass.synced_peers.insert(peer)
         {
             pass.last_progress_at = now.monotonic;

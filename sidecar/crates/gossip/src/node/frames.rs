@@ -25,7 +25,7 @@ impl Node {
         }
         self.connections.insert(connection, PeerConnection::new(now.monotonic, dialed));
         let hello = Hello {
-            protocol_versions: self.protocol_versions,
+            protocol_versions: wire::SUPPORTED_VERSIONS,
             group: self.settings.group.as_bytes(),
             digest_key_fingerprint: self.digest_key_fingerprint(),
             boot_id: self.settings.boot_id,
@@ -175,12 +175,12 @@ impl Node {
     }
 
     fn handle_hello(&mut self, now: Now, id: ConnectionId, clock: Timestamp, hello: &Hello<'_>) {
-        let newest_common_version = hello.protocol_versions.1.min(self.protocol_versions.1);
+        let newest_common_version = hello.protocol_versions.1.min(wire::SUPPORTED_VERSIONS.1);
         let rejection = if hello.group != self.settings.group.as_bytes() {
             Some(CloseReason::OtherGroup)
         } else if hello.digest_key_fingerprint != self.digest_key_fingerprint() {
             Some(CloseReason::OtherKey)
-        } else if newest_common_version < hello.protocol_versions.0.max(self.protocol_versions.0) {
+        } else if newest_common_version < hello.protocol_versions.0.max(wire::SUPPORTED_VERSIONS.0) {
             Some(CloseReason::OtherVersion)
         } else {
             None
@@ -190,10 +190,7 @@ impl Node {
         }
         let is_self = hello.boot_id == self.settings.boot_id;
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        connection.protocol_version = newest_common_version;
-        if newest_common_version >= wire::HANDOVER_MIN_VERSION {
-            connection.share_offer.get_or_insert_default();
-        }
+        connection.share_offer.get_or_insert_default();
         let is_first_hello = connection.peer_boot_id.replace(hello.boot_id).is_none();
         if let Some(address) = connection.dialed_address
             && let Some(previous_boot_id) = self.members.record_hello(address, hello.boot_id, is_self)

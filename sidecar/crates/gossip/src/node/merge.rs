@@ -41,7 +41,7 @@ impl Node {
         if self.reject_if_expired(now, item) {
             return MergeOutcome::AlreadyKnown;
         }
-        let item = &self.resolve_remaining_ttl(now, item);
+        let item = &item.tombstone_if_expired();
         let version = self.wire_entry_version(item);
         let is_known = current.is_some_and(|id| self.store.entry(id).version >= version);
         #[cfg(test)]
@@ -52,16 +52,9 @@ impl Node {
             _ => is_known,
         };
         if is_known {
-            // The stored entry may have been forwarded by an older release, which drops the TTL and the ID of
-            // the original write. Copy both from the received entry.
             if let Some(id) = current.filter(|id| self.store.entry(*id).version == version)
                 && let Some(ttl) = item.ttl
             {
-                if self.expiry.lease(id).is_none()
-                    && self.admit_remote_entry(item, current, self.settings.max_size)
-                {
-                    self.cap_entry_ttl(now, id, ttl);
-                }
                 self.expiry.keep_earliest_original_write(id, ttl);
             }
             return MergeOutcome::AlreadyKnown;

@@ -77,7 +77,6 @@ pub(crate) use self::{settings::MAX_KEY_LEN, timings::Timings};
 use crate::{
     clock::{HybridClock, Now, Timestamp},
     store::{ChangeHistory, Store},
-    wire::SUPPORTED_VERSIONS,
 };
 
 pub struct Node {
@@ -110,8 +109,6 @@ pub struct Node {
 
     /// Extra bytes allowed for tombstones, on top of one fifth of `max_size`. Tests lower this value.
     pub(crate) tombstone_headroom_bytes: usize,
-    /// The oldest and newest protocol versions that this node speaks. Tests lower the newest.
-    pub(crate) protocol_versions: (u8, u8),
 
     startup: StartupState,
     leave_started_at: Option<Timestamp>,
@@ -152,7 +149,6 @@ impl Node {
             rest: Rest::default(),
             rounds: RoundScheduler::new(now.monotonic, timings.connection_rotation_interval),
             tombstone_headroom_bytes: capacity::TOMBSTONE_HEADROOM_BYTES,
-            protocol_versions: SUPPORTED_VERSIONS,
             tombstone_collector: TombstoneCollector::new(now.monotonic),
             startup: StartupState::new(now.monotonic),
             leave_started_at: None,

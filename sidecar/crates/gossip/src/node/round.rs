@@ -395,7 +395,6 @@ impl Round {
         let Some(connection) = node.connections.get(&self.connection) else { return };
         let (Some(peer), Some(info)) = (connection.peer_boot_id, connection.peer_info) else { return };
         let dialed = connection.dialed_address;
-        let protocol_version = connection.protocol_version;
         let roots_matched =
             connection.peer_root_digest == Some(self.root_digest) && !self.is_adopting_watermark;
         if self.is_peer_synced {
@@ -420,7 +419,7 @@ impl Round {
             self.clock_before_watermark_lag.min(self.peer_clock),
             self.start_clock,
         );
-        node.folding.record_round(now, peer, protocol_version, self.start_clock);
+        node.folding.record_round(now, peer, self.start_clock);
         node.record_peer_sync_state(dialed, info);
         // A node that is starting or leaving runs rounds back to back while there are peers left to sync
         // with.
@@ -553,7 +552,7 @@ impl Round {
         if node.reject_if_expired(now, item) {
             return;
         }
-        let item = &node.resolve_remaining_ttl(now, item);
+        let item = &item.tombstone_if_expired();
         let version = node.wire_entry_version(item);
         let current = node.store.find(item.key);
         if let Some(id) = current {

@@ -1,7 +1,5 @@
 //! Values with a TTL; see [`expiry`](super::expiry).
 
-use std::time::Duration;
-
 use super::{Node, expired::DEADLINE_TOLERANCE, expiry::Lease, push::PushSource};
 #[cfg(test)]
 use crate::simulation::Invariant;
@@ -124,29 +122,6 @@ impl Node {
             .is_some_and(|origin| origin > (entry.version.timestamp, entry.version.boot_id));
         let visible = self.client_visible_version(id);
         (entry.value == value && !is_recreated).then_some((visible.timestamp, visible.boot_id))
-    }
-
-    /// Fills in the remaining TTL of a remote entry, and converts an expired value into its tombstone.
-    pub(super) fn resolve_remaining_ttl<'a>(&self, now: Now, item: &WireEntry<'a>) -> WireEntry<'a> {
-        let Some(ttl) = item.ttl else { return *item };
-        let remaining = ttl
-            .remaining
-            .unwrap_or_else(|| ttl.total.saturating_sub(self.estimate_min_write_age(now, item.timestamp)));
-        if remaining.is_zero() {
-            return WireEntry { value: None, ttl: None, ..*item };
-        }
-        WireEntry { ttl: Some(Ttl { remaining: Some(remaining), ..ttl }), ..*item }
-    }
-
-    /// Estimates the age of a write from a peer on an older release, which does not send the remaining TTL.
-    /// Uses the wall clock that is furthest behind, so that a fast clock cannot expire values early.
-    fn estimate_min_write_age(&self, now: Now, timestamp: Timestamp) -> Duration {
-        let peers = self.connections.values().filter(|connection| connection.peer_info.is_some());
-        let Some(skew) = peers.map(|connection| connection.clock_skew_ms).min() else {
-            return Duration::ZERO;
-        };
-        let wall = now.wall_millis.saturating_add_signed(skew.min(0));
-        Duration::from_millis(wall.saturating_sub(timestamp.as_millis()))
     }
 
     /// Makes a value expire within `ttl`, unless it already expires sooner.

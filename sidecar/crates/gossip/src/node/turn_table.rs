@@ -135,7 +135,7 @@ impl TurnTable {
         };
         // Queueing behind other peers only saves frames. A repeated request is referred to them instead, because
         // they may be gone.
-        let may_queue = request.view.is_some() && request.turn_age < TURN_REQUEST_INTERVAL;
+        let may_queue = request.turn_age < TURN_REQUEST_INTERVAL;
         let has_earlier_grant = |hash| self.grants_of(hash).any(|other| other < id && other.1 != peer);
         let is_full = self.granted_keys.len() >= MAX_GRANTED_KEYS && !self.grants.contains_key(&id);
         is_full

@@ -16,17 +16,10 @@ use crate::{
     store::{EntryId, HashPrefix},
     version::Version,
     wire::{
-        EntryBatch, MAX_BATCH_BYTES, MAX_LIST_LEN, MAX_TURN_KEYS, OWNERS_MIN_VERSION, TURNS_MIN_VERSION,
-        TurnAnswer, TurnRelease, TurnReply, TurnRequest, encode,
+        EntryBatch, MAX_BATCH_BYTES, MAX_LIST_LEN, MAX_TURN_KEYS, TurnAnswer, TurnRelease, TurnReply,
+        TurnRequest, encode,
     },
 };
-
-/// The state of a peer across all connections to it.
-#[derive(Clone, Copy, Default)]
-struct Peer {
-    protocol_version: u8,
-    heard_at: Duration,
-}
 
 impl Node {
     /// Starts waiting for a turn with the first [`MAX_TURN_KEYS`] of `keys`. Callers that wait for the same keys
@@ -53,22 +46,22 @@ impl Node {
     pub fn advance_turn(&mut self, now: Now, turn: Turn) -> bool {
         let Some(own) = self.turns.own.get(&turn.0) else { return false };
         let started_at = own.started_at;
-        let mut peers = BTreeMap::<u64, Peer>::new();
+        // When each peer was last heard, on any connection.
+        let mut peers = BTreeMap::<u64, Duration>::new();
         for connection in self.connections.values() {
             let Some(boot_id) = connection.peer_boot_id else { continue };
-            let peer = peers.entry(boot_id).or_default();
-            peer.protocol_version = connection.protocol_version;
-            peer.heard_at = peer.heard_at.max(connection.last_received_at);
+            let heard_at = peers.entry(boot_id).or_default();
+            *heard_at = connection.last_received_at.max(*heard_at);
         }
         let unconnected =
             self.dial_other_members(now, started_at, Replicas::Reachable, |peer| peers.contains_key(&peer));
         let mut is_granted = unconnected.pending == 0;
         if is_granted {
-            let view = possible_owners(&peers).fold(self.settings.boot_id, u64::wrapping_add);
+            let view = peers.keys().copied().fold(self.settings.boot_id, u64::wrapping_add);
             self.agreement.adopt(view, self.clock.read(now));
         }
         for peer in self.peers_to_ask(&self.turns.own[&turn.0], &peers) {
-            is_granted &= self.ask_for_turn(now, turn, peer, peers[&peer].heard_at);
+            is_granted &= self.ask_for_turn(now, turn, peer, peers[&peer]);
         }
         if is_granted && self.turns.own[&turn.0].versions_read.is_empty() {
             let versions = self.key_versions(turn);
@@ -98,9 +91,7 @@ impl Node {
     pub(super) fn handle_turn_request(&mut self, now: Now, id: ConnectionId, request: TurnRequest) {
         let connection = self.connections.get(&id).filter(|connection| connection.is_writable());
         let Some(peer) = connection.and_then(|connection| connection.peer_boot_id) else { return };
-        if let Some(view) = request.view {
-            self.agreement.adopt(view, self.clock.read(now));
-        }
+        self.agreement.adopt(request.view, self.clock.read(now));
         self.turns.take_deferred((request.turn, peer));
         if !self.turns.blocks(self.settings.boot_id, peer, &request) {
             return self.grant_turn(now, id, peer, &request);
@@ -136,8 +127,7 @@ impl Node {
         }
         let Some(own) = self.turns.own.get_mut(&reply.turn) else { return };
         match &reply.answer {
-            TurnAnswer::Granted => _ = own.granted_until.insert(peer, deadline),
-            TurnAnswer::Recorded { rivals } => {
+            TurnAnswer::Granted { rivals } => {
                 own.granted_until.insert(peer, deadline);
                 own.rivals.extend(rivals);
                 self.agreement.record_answer(peer, reply.turn, self.clock.read(now));
@@ -164,16 +154,15 @@ impl Node {
     }
 
     /// Returns the owners of the keys, the rivals, and the peers that may not ask the same owners.
-    fn peers_to_ask(&self, own: &OwnTurn, peers: &BTreeMap<u64, Peer>) -> Vec<u64> {
-        let everyone =
-            peers.iter().filter(|(_, peer)| peer.protocol_version >= TURNS_MIN_VERSION).map(|(id, _)| *id);
+    fn peers_to_ask(&self, own: &OwnTurn, peers: &BTreeMap<u64, Duration>) -> Vec<u64> {
+        let everyone = peers.keys().copied();
         if own.asks_everyone || own.key_hashes.len() > peers.len() {
             return everyone.collect();
         }
         let mut needed = self.turns.rivals(own.key_hashes.iter().copied());
         needed.extend(&own.rivals);
-        for owner in own.key_hashes.iter().filter_map(|hash| owner_among(possible_owners(peers), *hash)) {
-            if self.turns.silent_intervals(owner, peers[&owner].heard_at) > 0 {
+        for owner in own.key_hashes.iter().filter_map(|hash| owner_among(peers.keys().copied(), *hash)) {
+            if self.turns.silent_intervals(owner, peers[&owner]) > 0 {
                 return everyone.collect();
             }
             needed.insert(owner);
@@ -192,11 +181,10 @@ impl Node {
             let turn_age = now.monotonic.saturating_sub(own.started_at);
             self.turns.record_request(now.monotonic, peer, heard_at);
             if let Some(connection) = self.writable_connection_to(peer) {
-                let records_grants = self.connections[&connection].protocol_version >= OWNERS_MIN_VERSION;
-                if records_grants && let Some(own) = self.turns.own.get_mut(&turn.0) {
+                if let Some(own) = self.turns.own.get_mut(&turn.0) {
                     own.release_on.insert(peer, connection);
                 }
-                let view = records_grants.then_some(self.agreement.view());
+                let view = self.agreement.view();
                 let request = TurnRequest { turn: turn.0, turn_age, keys: self.key_versions(turn), view };
                 let frame = encode::build_turn_request_frame(self.clock.read(now), &request);
                 self.send(connection, frame);
@@ -219,14 +207,12 @@ impl Node {
 
     fn grant_turn(&mut self, now: Now, connection: ConnectionId, peer: u64, request: &TurnRequest) {
         let (batch, is_complete) = self.entries_newer_than(now, &request.keys);
-        let answer = if !is_complete {
-            TurnAnswer::MoreEntries
-        } else if request.view.is_some() {
+        let answer = if is_complete {
             let rivals = self.turns.rivals(request.key_hashes()).into_iter().take(MAX_LIST_LEN).collect();
             self.turns.record_grant(now.monotonic, peer, request);
-            TurnAnswer::Recorded { rivals }
+            TurnAnswer::Granted { rivals }
         } else {
-            TurnAnswer::Granted
+            TurnAnswer::MoreEntries
         };
         let frame = encode::build_turn_reply_frame(self.clock.read(now), request, &answer, &batch);
         self.send(connection, frame);
@@ -263,8 +249,4 @@ impl Node {
             .find(|(_, connection)| connection.peer_boot_id == Some(peer) && connection.is_writable())
             .map(|(id, _)| *id)
     }
-}
-
-fn possible_owners(peers: &BTreeMap<u64, Peer>) -> impl Iterator<Item = u64> {
-    peers.iter().filter(|(_, peer)| peer.protocol_version >= OWNERS_MIN_VERSION).map(|(id, _)| *id)
 }

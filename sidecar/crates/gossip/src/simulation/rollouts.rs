@@ -17,9 +17,6 @@ const EXPIRED: &[u8] = b"expired";
 
 const PUSH_FRAME_KIND: u8 = 11;
 
-/// The protocol versions of a release that does not pass on shares.
-const OLD_PROTOCOL_VERSIONS: (u8, u8) = (1, 1);
-
 #[test]
 fn restarts_add_no_shares() {
     let mut group = Group::start(1, 2);
@@ -58,20 +55,6 @@ fn share_count_follows_running_pods_during_rollouts() {
 #[test]
 fn counters_stay_exact_under_faults_during_rollouts() {
     seeds().for_each(run_with_faults);
-}
-
-#[test]
-fn old_release_takes_no_shares_and_delays_no_exit() {
-    let mut group = Group::start(1, 1);
-    group.runs_old_release = true;
-    let old = group.add_pod();
-    group.wait_until_ready(old);
-    [0, old].into_iter().for_each(|host| group.increment_all(host));
-    group.shut_down(0);
-    group.stop(0);
-    group.increment_all(old);
-    group.assert_exact();
-    assert_eq!(group.max_share_count(), 2);
 }
 
 #[test]
@@ -119,16 +102,6 @@ fn fold_waits_for_member_that_is_cut_off_for_days() {
 fn unlisted_pod_has_a_day_to_return_and_never_counts_twice() {
     assert_eq!(lost_in_partition(23, false), 0);
     assert_eq!(lost_in_partition(25, false), 1);
-}
-
-#[test]
-fn old_release_postpones_folding() {
-    let mut group = Group::start(1, 2);
-    group.runs_old_release = true;
-    group.crash_repeatedly();
-    let shares = group.max_share_count();
-    [0, 25].into_iter().for_each(|hours| group.serve_after_hours(hours));
-    assert!(group.max_share_count() >= shares);
 }
 
 #[test]
@@ -246,7 +219,6 @@ fn run_with_faults(seed: u64) {
     for _ in 0..20 {
         group.serve_clients(SECOND / 10);
         let host = group.random_member();
-        group.runs_old_release = seed.is_multiple_of(4) && group.world.rng.bool();
         match group.world.rng.u32(..16) {
             0..3 => isolate(&mut group.world, host),
             3 => group.world.network.blocked_links.clear(),
@@ -300,18 +272,12 @@ struct Group {
     members: BTreeSet<usize>,
     /// The sum of all increments of each counter.
     totals: [i64; COUNTERS.end as usize],
-    /// Whether the processes that start next have the old release.
-    runs_old_release: bool,
 }
 
 impl Group {
     fn start(seed: u64, size: usize) -> Self {
-        let mut group = Self {
-            world: World::new(seed),
-            members: BTreeSet::new(),
-            totals: Default::default(),
-            runs_old_release: false,
-        };
+        let mut group =
+            Self { world: World::new(seed), members: BTreeSet::new(), totals: Default::default() };
         (0..size).for_each(|_| _ = group.add_pod());
         (0..size).for_each(|host| group.wait_until_ready(host));
         group.world.run(3 * SECOND);
@@ -388,13 +354,10 @@ impl Group {
     fn start_process(&mut self, host: usize, snapshot: Option<&[u8]>) {
         let settings = self.world.new_node_settings();
         let now = self.world.clock(host);
-        let mut node = match snapshot {
+        let node = match snapshot {
             Some(snapshot) => Node::restore_with_timings(settings, TIMINGS, now, snapshot).unwrap(),
             None => Node::with_timings(settings, TIMINGS, now),
         };
-        if self.runs_old_release {
-            node.protocol_versions = OLD_PROTOCOL_VERSIONS;
-        }
         self.world.start(host, node);
         self.publish_members();
     }

@@ -58,7 +58,7 @@ fn changing_owners_detects_broken_invariants() {
     }
 }
 
-/// Replaces hosts, some with the previous release, while the others take turns with one or two keys.
+/// Replaces hosts while the others take turns with one or two keys.
 fn change_owners(seed: u64) {
     println!("KV_SEED={seed}");
     let size = [3, 5, 12][seed as usize % 3];
@@ -108,9 +108,6 @@ impl Clients {
         let downtime = world.rng.usize(..100);
         self.run(world, downtime);
         restart(world, host);
-        if world.rng.u8(..4) == 0 {
-            world.with_node(host, |node, _| node.protocol_versions = (1, 3));
-        }
         self.drained_host = None;
     }
 

@@ -135,9 +135,7 @@ pub(crate) fn build_turn_request_frame(clock: Timestamp, request: &TurnRequest) 
             frame.put_u64_le(field);
         }
     }
-    if let Some(view) = request.view {
-        frame.put_u64_le(view);
-    }
+    frame.put_u64_le(request.view);
     finish_frame(frame)
 }
 
@@ -150,10 +148,9 @@ pub(crate) fn build_turn_reply_frame(
     let mut frame = start_frame_with_id(kind::TURN_REPLY, clock, request.turn_age.as_millis() as u64);
     frame.put_u64_le(request.turn.0);
     match answer {
-        TurnAnswer::Granted => frame.push(0),
         TurnAnswer::Wait => frame.push(1),
         TurnAnswer::MoreEntries => frame.push(2),
-        TurnAnswer::Recorded { rivals } => {
+        TurnAnswer::Granted { rivals } => {
             frame.push(3);
             frame.put_varint(rivals.len() as u64);
             rivals.iter().for_each(|peer| frame.put_u64_le(*peer));

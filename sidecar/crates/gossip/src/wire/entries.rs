@@ -23,9 +23,10 @@ pub(crate) struct WireEntry<'a> {
 /// A value's time to live, as encoded in frames and snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ttl {
-    /// The TTL that the client requested. Older releases send and read only this field.
+    /// The TTL that the client requested.
     pub(crate) total: Duration,
-    /// The time until the value expires. It is relative, so that clock skew does not affect it.
+    /// The time until the value expires. It is relative, so that clock skew does not affect it. A stored
+    /// snapshot may lack it.
     pub(crate) remaining: Option<Duration>,
     /// Timestamp and boot ID of the write that first stored the value. Renewing the TTL does not change them.
     pub(crate) original_write: Option<(Timestamp, u64)>,
@@ -57,6 +58,11 @@ impl<'a> WireEntry<'a> {
             length => Some(reader.read_slice(length - 1)?),
         };
         Ok(Self { key, timestamp, boot_id, value, ttl: None })
+    }
+
+    pub(crate) fn tombstone_if_expired(&self) -> Self {
+        let has_expired = self.ttl.is_some_and(|ttl| ttl.remaining == Some(Duration::ZERO));
+        if has_expired { Self { value: None, ttl: None, ..*self } } else { *self }
     }
 
     pub(crate) fn read_all(reader: &mut ByteReader<'a>) -> Result<Vec<Self>, DecodeError> {
@@ -143,8 +149,8 @@ impl EntryBatch {
         frame.extend_from_slice(&self.bytes);
     }
 
-    /// Writes the entries, followed by their TTLs. These must be the last fields of a frame, because older
-    /// releases ignore everything after the entries.
+    /// Writes the entries, followed by their TTLs. These must be the last fields of a frame, because they are
+    /// omitted if no entry has one.
     pub(crate) fn write_with_ttls(&self, frame: &mut Vec<u8>) {
         self.write(frame);
         self.write_ttls(frame);

@@ -17,7 +17,7 @@ use crate::{
 
 /// The oldest and newest protocol versions that this release supports. Peers use the newest one that they
 /// have in common.
-pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (1, 5);
+pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (5, 5);
 
 /// Maximum length of a group name. A namespace and a policy name take at most 317 bytes together.
 const MAX_GROUP_NAME_LEN: usize = 512;

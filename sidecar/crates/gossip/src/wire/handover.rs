@@ -2,9 +2,6 @@
 
 use super::bytes::{ByteReader, DecodeError};
 
-/// The first protocol version whose nodes offer and claim share IDs.
-pub(crate) const HANDOVER_MIN_VERSION: u8 = 3;
-
 /// Tells a peer whether there are share IDs to claim.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ShareOffer {

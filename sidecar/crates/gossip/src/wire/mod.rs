@@ -18,9 +18,9 @@ pub use self::turns::MAX_TURN_KEYS;
 pub(crate) use self::{
     entries::{EntryBatch, Ttl, WireEntry},
     frame::{DigestQuery, DigestReply, Frame, Hello, LowWatermark, NodeInfo, SUPPORTED_VERSIONS},
-    handover::{HANDOVER_MIN_VERSION, ShareOffer},
+    handover::ShareOffer,
     stream::FrameReader,
-    turns::{OWNERS_MIN_VERSION, TURNS_MIN_VERSION, TurnAnswer, TurnRelease, TurnReply, TurnRequest},
+    turns::{TurnAnswer, TurnRelease, TurnReply, TurnRequest},
 };
 
 /// Approximate size limit for the entries in one frame. A larger entry is sent on its own.

@@ -108,7 +108,6 @@ fn handover_frames_round_trip() {
     }
 }
 
-/// Older releases read such a frame as if it had no TTLs.
 #[test]
 fn ttls_are_encoded_after_entries() {
     let permanent =
@@ -132,7 +131,6 @@ fn ttls_are_encoded_after_entries() {
     assert!(matches!(decode(&fetched), Frame::FetchReply { entries, .. } if entries == [expiring]));
 }
 
-/// Older releases stop reading after the TTL list.
 #[test]
 fn remaining_times_are_encoded_after_ttls() {
     let old = Ttl::new(Duration::from_secs(30));

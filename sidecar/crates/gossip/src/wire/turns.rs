@@ -9,12 +9,6 @@ use super::{
 };
 use crate::{clock::Timestamp, version::Version};
 
-/// The first protocol version whose nodes answer a [`TurnRequest`].
-pub(crate) const TURNS_MIN_VERSION: u8 = 2;
-
-/// The first protocol version whose nodes remember their grants, and can therefore own keys.
-pub(crate) const OWNERS_MIN_VERSION: u8 = 4;
-
 /// This many keys fit into one request.
 pub const MAX_TURN_KEYS: usize = 32_768;
 
@@ -26,8 +20,8 @@ pub(crate) struct TurnRequest {
     pub(crate) turn_age: Duration,
     /// The hash of each key, and the version that the requester has.
     pub(crate) keys: Vec<(u64, Version)>,
-    /// A checksum of the nodes that can own keys, from [`OWNERS_MIN_VERSION`] on. It promises a [`TurnRelease`].
-    pub(crate) view: Option<u64>,
+    /// A checksum of the nodes that can own keys.
+    pub(crate) view: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,11 +35,8 @@ pub(crate) struct TurnReply<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TurnAnswer {
-    Granted,
-    /// Grants a request that has a view. The requester also needs the grants of `rivals`.
-    Recorded {
-        rivals: Vec<u64>,
-    },
+    /// Grants the turn until its [`TurnRelease`]. The requester also needs the grants of `rivals`.
+    Granted { rivals: Vec<u64> },
     /// The peer knows of an earlier turn, and answers again after it.
     Wait,
     /// Not all entries fit into the reply, so the requester must ask again.
@@ -71,7 +62,7 @@ impl TurnRequest {
             ))
         });
         let keys = keys.collect::<Result<_, _>>()?;
-        Ok(Self { turn, turn_age: Duration::from_millis(age_millis), keys, view: reader.read_u64().ok() })
+        Ok(Self { turn, turn_age: Duration::from_millis(age_millis), keys, view: reader.read_u64()? })
     }
 
     pub(crate) fn key_hashes(&self) -> impl Iterator<Item = u64> {
@@ -83,12 +74,11 @@ impl<'a> TurnReply<'a> {
     pub(super) fn read(reader: &mut ByteReader<'a>, age_millis: u64) -> Result<Self, DecodeError> {
         let turn = Timestamp(reader.read_u64()?);
         let answer = match reader.read_u8()? {
-            0 => TurnAnswer::Granted,
             1 => TurnAnswer::Wait,
             2 => TurnAnswer::MoreEntries,
             3 => {
                 let rivals = (0..reader.read_len(MAX_LIST_LEN)?).map(|_| reader.read_u64());
-                TurnAnswer::Recorded { rivals: rivals.collect::<Result<_, _>>()? }
+                TurnAnswer::Granted { rivals: rivals.collect::<Result<_, _>>()? }
             }
             _ => return Err(DecodeError),
         };

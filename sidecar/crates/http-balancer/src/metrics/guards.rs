@@ -7,11 +7,12 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Instant,
 };
 
+use sidecar_net::limits::LogThrottle;
+
 /// Minimum interval between warnings about the same protective limit on one listener.
-const LOG_INTERVAL_MILLIS: u64 = 10_000;
+const LOG_INTERVAL_SECS: u64 = 10;
 
 /// A limit that protects the sidecar from a misbehaving client or backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,10 +37,8 @@ pub(crate) enum ProtectiveLimit {
 #[derive(Debug)]
 pub(crate) struct LimitViolationReporter {
     listener: Arc<str>,
-    start: Instant,
     counts: [AtomicU64; ProtectiveLimit::ALL.len()],
-    /// Earliest time at which each limit may be logged again, in milliseconds since `start`.
-    next_log_millis: [AtomicU64; ProtectiveLimit::ALL.len()],
+    log_throttles: [LogThrottle<LOG_INTERVAL_SECS>; ProtectiveLimit::ALL.len()],
 }
 
 impl ProtectiveLimit {
@@ -120,28 +119,16 @@ impl From<&http2::Error> for ProtectiveLimit {
 
 impl LimitViolationReporter {
     pub(crate) fn new(listener: Arc<str>) -> Arc<Self> {
-        Arc::new(Self {
-            listener,
-            start: Instant::now(),
-            counts: Default::default(),
-            next_log_millis: Default::default(),
-        })
+        Arc::new(Self { listener, counts: Default::default(), log_throttles: Default::default() })
     }
 
     /// Counts and logs a violation. `peer` is the address of the client or backend that caused it.
     pub(crate) fn report(&self, limit: ProtectiveLimit, peer: impl Display) {
         let total = self.counts[limit as usize].fetch_add(1, Ordering::Relaxed) + 1;
-        if self.should_log(limit, self.start.elapsed().as_millis() as u64) {
+        if self.log_throttles[limit as usize].should_log() {
             let (cause, message) = limit.metric_label_and_log_message();
             tracing::warn!(listener = %self.listener, %peer, cause, total, "{message}");
         }
-    }
-
-    fn should_log(&self, limit: ProtectiveLimit, now_millis: u64) -> bool {
-        let advance = |next: u64| (now_millis >= next).then_some(now_millis + LOG_INTERVAL_MILLIS);
-        self.next_log_millis[limit as usize]
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance)
-            .is_ok()
     }
 
     pub(crate) fn count(&self, limit: ProtectiveLimit) -> u64 {
@@ -151,13 +138,18 @@ impl LimitViolationReporter {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
-    #[test]
-    fn logs_each_guard_once_per_interval() {
+    #[tokio::test(start_paused = true)]
+    async fn logs_each_guard_once_per_interval() {
         let guards = LimitViolationReporter::new("test".into());
-        let logged = [0, 1, 9_999, 10_000, 10_001].map(|now| guards.should_log(ProtectiveLimit::Resets, now));
-        assert_eq!(logged, [true, false, false, true, false]);
-        assert!(guards.should_log(ProtectiveLimit::MaxStreams, 10_001));
+        let should_log = |limit: ProtectiveLimit| guards.log_throttles[limit as usize].should_log();
+        for (millis, expected) in [(0, true), (1, false), (9_998, false), (1, true), (1, false)] {
+            tokio::time::advance(Duration::from_millis(millis)).await;
+            assert_eq!(should_log(ProtectiveLimit::Resets), expected);
+        }
+        assert!(should_log(ProtectiveLimit::MaxStreams));
     }
 }

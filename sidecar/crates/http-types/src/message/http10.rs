@@ -1,7 +1,6 @@
 //! Carries an HTTP/1.0 request through the mesh.
 //!
-//! Sidecars use HTTP/1.1 with each other, and describe the original request in a connection option, which older
-//! sidecars drop.
+//! Sidecars use HTTP/1.1 with each other, and describe the original request in a connection option.
 
 use super::{fields::HeaderFields, proxy_header::ProxyHeader};
 

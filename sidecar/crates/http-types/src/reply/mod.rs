@@ -5,6 +5,7 @@ mod rejection;
 use std::{fmt::Write as _, io::Write as _};
 
 use http::StatusCode;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 pub use self::rejection::{Rejection, RejectionCause};
 use super::message::{GrpcStatus, Trailers};
@@ -147,13 +148,8 @@ pub fn grpc_status(status: StatusCode) -> GrpcStatus {
 
 /// Percent-encodes `message` as a `grpc-message` value.
 fn write_grpc_message(out: &mut Vec<u8>, message: &str) {
-    for byte in message.bytes() {
-        match byte {
-            b' '..=b'~' if byte != b'%' => out.push(byte),
-            // Writing to a Vec cannot fail.
-            _ => drop(write!(out, "%{byte:02X}")),
-        }
-    }
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    out.extend(utf8_percent_encode(message, ESCAPED).flat_map(str::bytes));
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Keepalive pings that detect a dead peer.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::NO_DEADLINE;
+use super::{Connection, NO_DEADLINE};
 use crate::{
     budget::Micros,
     error::{Error, PeerLimit},
@@ -103,4 +103,43 @@ fn write_ack(payload: [u8; 8], output: &mut Vec<u8>) {
 
 fn to_micros(duration: Duration) -> Micros {
     duration.as_micros().min(u128::from(NO_DEADLINE / 2)) as Micros
+}
+
+impl Connection {
+    /// Pings the peer if it has been silent for `period`. Returns `false` once a ping has gone unanswered for
+    /// another `period`.
+    ///
+    /// Pings are at least `period` apart no matter how many streams call this, because gRPC servers
+    /// disconnect clients that ping too often.
+    pub fn probe_liveness(&mut self, now: Instant, period: Duration) -> bool {
+        self.set_time(now);
+        self.keepalive.probe_liveness(self.now, period, &mut self.output)
+    }
+
+    /// Returns `true` if the peer has been silent since the latest ping.
+    pub fn has_unanswered_ping(&self) -> bool {
+        self.keepalive.ping_sent_at.is_some()
+    }
+
+    /// Leaves the peer's keepalive pings to [`Self::answer_held_pings`], so that a proxy can ask its server first.
+    pub fn hold_keepalive_pings(&mut self) {
+        self.keepalive.held_pings = Some(Vec::new());
+    }
+
+    pub fn has_held_pings(&self) -> bool {
+        matches!(&self.keepalive.held_pings, Some(held) if !held.is_empty())
+    }
+
+    pub fn answer_held_pings(&mut self) {
+        self.keepalive.answer_held_pings(&mut self.output);
+    }
+
+    pub(super) fn run_keepalive(&mut self) -> Result<Micros, Error> {
+        self.keepalive.run_keepalive(
+            self.now,
+            self.settings.keepalive,
+            self.streams.len() > 0,
+            &mut self.output,
+        )
+    }
 }

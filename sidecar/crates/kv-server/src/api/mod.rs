@@ -35,6 +35,7 @@ use http::StatusCode;
 use sidecar_http_types::message::RequestHead;
 use sidecar_net::{
     ListenerPhase, WorkerQueue,
+    limits::LogThrottle,
     memory::{self, GUARANTEED_CONCURRENCY, MemoryLevel},
 };
 use slab::Slab;
@@ -45,7 +46,7 @@ use self::{
     backends::BackendsCache, deferred::DeferredResponse, listing::KeyStream, reply::ResponseWriter,
     target::RequestTarget, upload_budget::UploadBudget,
 };
-use super::{local::LocalStore, log_limiter::LogLimiter, metrics::Operation};
+use super::{local::LocalStore, metrics::Operation};
 
 /// Maximum number of request heads pooled for reuse.
 const MAX_POOLED_REQUEST_HEADS: usize = 64;
@@ -60,7 +61,7 @@ pub(super) enum Protocol {
 pub(super) struct ApiServer {
     local_store: Rc<LocalStore>,
     upload_budget: UploadBudget,
-    log_limiter: LogLimiter,
+    log_throttle: LogThrottle,
     draining: Cell<bool>,
     /// Notified when draining starts.
     drain_started: Notify,
@@ -99,7 +100,7 @@ pub(super) async fn run(
     let api = Rc::new(ApiServer {
         local_store: local,
         upload_budget: UploadBudget::new(),
-        log_limiter: LogLimiter::default(),
+        log_throttle: LogThrottle::default(),
         draining: Cell::new(false),
         drain_started: Notify::new(),
         connection_wakers: RefCell::default(),

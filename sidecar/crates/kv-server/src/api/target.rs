@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, time::Duration};
 
+use percent_encoding::percent_decode;
+
 /// Maximum `timeout` that a request can specify.
 const MAX_WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -60,26 +62,14 @@ fn form_decode(bytes: &[u8]) -> Result<Cow<'_, str>, QueryDecodeError> {
     if memchr::memchr2(b'%', b'+', bytes).is_none() {
         return std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|_| QueryDecodeError::InvalidUtf8);
     }
-    let mut decoded = Vec::with_capacity(bytes.len());
-    let mut rest = bytes;
-    while let [first, tail @ ..] = rest {
-        rest = tail;
-        decoded.push(match first {
-            b'+' => b' ',
-            b'%' => {
-                let [high, low, tail @ ..] = tail else { return Err(QueryDecodeError::InvalidEscape) };
-                rest = tail;
-                hex_digit(*high)? << 4 | hex_digit(*low)?
-            }
-            other => *other,
-        });
+    let starts_with_two_digits =
+        |rest: &[u8]| rest.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    if !bytes.split(|byte| *byte == b'%').skip(1).all(starts_with_two_digits) {
+        return Err(QueryDecodeError::InvalidEscape);
     }
+    let spaced: Vec<u8> = bytes.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
+    let decoded = percent_decode(&spaced).collect();
     String::from_utf8(decoded).map(Cow::Owned).map_err(|_| QueryDecodeError::InvalidUtf8)
-}
-
-fn hex_digit(byte: u8) -> Result<u8, QueryDecodeError> {
-    let digit = char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    digit.ok_or(QueryDecodeError::InvalidEscape)
 }
 
 /// Parses the `timeout` parameter, which uses the same duration syntax as the configuration.

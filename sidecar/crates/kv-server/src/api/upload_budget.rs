@@ -2,12 +2,11 @@
 
 use std::{cell::Cell, pin::pin, time::Duration};
 
+use sidecar_net::limits::LogThrottle;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::timeout,
 };
-
-use crate::log_limiter::LogLimiter;
 
 const SMALL_UPLOADS_BUDGET_BYTES: usize = 4 << 20;
 const LARGE_UPLOADS_BUDGET_BYTES: usize = 16 << 20;
@@ -21,7 +20,7 @@ const MAX_WAIT_PERIODS: usize = 6;
 pub(super) struct UploadBudget {
     small: Pool,
     large: Pool,
-    log_limiter: LogLimiter,
+    log_throttle: LogThrottle,
 }
 
 struct Pool {
@@ -41,7 +40,7 @@ impl UploadBudget {
         Self {
             small: pool(SMALL_UPLOADS_BUDGET_BYTES),
             large: pool(LARGE_UPLOADS_BUDGET_BYTES),
-            log_limiter: LogLimiter::default(),
+            log_throttle: LogThrottle::default(),
         }
     }
 
@@ -60,7 +59,7 @@ impl UploadBudget {
                 _ => break,
             }
         }
-        if self.log_limiter.should_log("upload") {
+        if self.log_throttle.should_log() {
             tracing::warn!(error = %BudgetExhausted, "the key-value store rejected an upload");
         }
         Err(BudgetExhausted)

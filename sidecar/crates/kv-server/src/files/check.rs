@@ -7,14 +7,14 @@
 use std::borrow::Cow;
 
 use crds::config::FileFormat;
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 use granit_parser::{Parser, options};
 use serde::{Deserialize, de::IgnoredAny};
 use sidecar_base::problem::Problem;
 use toml::de::DeTable;
+use validation::check_nesting;
 
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
-const UTF16_LE_BOM: &[u8] = b"\xff\xfe";
-const UTF16_BE_BOM: &[u8] = b"\xfe\xff";
 
 /// The reason why content failed validation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -49,15 +49,6 @@ impl From<&CheckError> for Problem {
     }
 }
 
-/// A text encoding, as detected from the first bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Encoding {
-    Utf8,
-    Utf8WithBom,
-    Utf16Le,
-    Utf16Be,
-}
-
 /// Validates the size of `content` and, if `format` is set, its encoding and syntax.
 pub(super) fn validate_content(
     content: &[u8],
@@ -74,52 +65,31 @@ pub(super) fn validate_content(
 }
 
 fn decode_text(content: &[u8], format: FileFormat) -> Result<Cow<'_, str>, CheckError> {
-    let encoding = Encoding::detect(content);
-    match (encoding, format) {
-        (Encoding::Utf8WithBom, FileFormat::Json) => Err(CheckError::ByteOrderMark),
-        (Encoding::Utf8 | Encoding::Utf8WithBom, _) => {
-            let bom_len = if encoding == Encoding::Utf8 { 0 } else { UTF8_BOM.len() };
-            let text = std::str::from_utf8(&content[bom_len..]);
-            text.map(Cow::Borrowed)
-                .map_err(|error| CheckError::InvalidEncoding(bom_len + error.valid_up_to()))
-        }
-        // Only YAML allows UTF-16.
-        (Encoding::Utf16Le, FileFormat::Yaml) => decode_utf16(content, u16::from_le_bytes).map(Cow::Owned),
-        (Encoding::Utf16Be, FileFormat::Yaml) => decode_utf16(content, u16::from_be_bytes).map(Cow::Owned),
-        (Encoding::Utf16Le | Encoding::Utf16Be, _) => Err(CheckError::Utf16(format.as_str())),
+    // Without a byte order mark, a zero in the first two bytes indicates UTF-16, because all supported formats
+    // start with an ASCII character.
+    let utf16 = match content {
+        [0xff, 0xfe, ..] | [1..=255, 0, ..] => UTF_16LE,
+        [0xfe, 0xff, ..] | [0, 1..=255, ..] => UTF_16BE,
+        _ => return decode_utf8(content, format).map(Cow::Borrowed),
+    };
+    if format != FileFormat::Yaml {
+        return Err(CheckError::Utf16(format.as_str()));
     }
-}
-
-impl Encoding {
-    /// Detects the encoding from the byte order mark. Without one, a zero in the first two bytes indicates
-    /// UTF-16, because all supported formats start with an ASCII character.
-    fn detect(content: &[u8]) -> Self {
-        match content {
-            _ if content.starts_with(UTF8_BOM) => Self::Utf8WithBom,
-            _ if content.starts_with(UTF16_LE_BOM) => Self::Utf16Le,
-            _ if content.starts_with(UTF16_BE_BOM) => Self::Utf16Be,
-            [1..=255, 0, ..] => Self::Utf16Le,
-            [0, 1..=255, ..] => Self::Utf16Be,
-            _ => Self::Utf8,
-        }
-    }
-}
-
-fn decode_utf16(content: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, CheckError> {
-    let (pairs, rest) = content.as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err(CheckError::InvalidEncoding(content.len() - 1));
-    }
-    let mut text = String::with_capacity(pairs.len());
-    let mut offset = 0;
-    for character in char::decode_utf16(pairs.iter().copied().map(to_code_unit)) {
-        let character = character.map_err(|_| CheckError::InvalidEncoding(offset))?;
-        offset += 2 * character.len_utf16();
-        if !(text.is_empty() && character == '\u{feff}') {
-            text.push(character);
-        }
+    let (text, _, is_malformed) = utf16.decode(content);
+    if is_malformed {
+        let bom_len = Encoding::for_bom(content).map_or(0, |(_, len)| len);
+        let valid_units = text.encode_utf16().take_while(|unit| *unit != char::REPLACEMENT_CHARACTER as u16);
+        return Err(CheckError::InvalidEncoding(bom_len + 2 * valid_units.count()));
     }
     Ok(text)
+}
+
+fn decode_utf8(content: &[u8], format: FileFormat) -> Result<&str, CheckError> {
+    if format == FileFormat::Json && content.starts_with(UTF8_BOM) {
+        return Err(CheckError::ByteOrderMark);
+    }
+    let text = str::from_utf8(content).map_err(|error| CheckError::InvalidEncoding(error.valid_up_to()))?;
+    Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
 fn check_syntax(text: &str, format: FileFormat) -> Result<(), CheckError> {
@@ -131,9 +101,6 @@ fn check_syntax(text: &str, format: FileFormat) -> Result<(), CheckError> {
     }
     .map_err(syntax_error)
 }
-
-/// Maximum YAML nesting depth passed to libyaml. No handwritten file comes close to it.
-const MAX_NESTING_DEPTH: usize = 200;
 
 /// The message and line number of a syntax error.
 type SyntaxError = (String, usize);
@@ -158,31 +125,13 @@ fn check_yaml(text: &str) -> Result<(), SyntaxError> {
     // libyaml accepts some input that the spec forbids, such as a quoted scalar continued at the indentation
     // of its key.
     let libyaml_accepts = || {
-        if !is_within_nesting_limit(text) {
+        if check_nesting(text).is_err() {
             return false;
         }
         let mut documents = serde_yaml::Deserializer::from_str(text);
         documents.all(|document| IgnoredAny::deserialize(document).is_ok())
     };
     result.or_else(|syntax_error| if libyaml_accepts() { Ok(()) } else { Err(syntax_error) })
-}
-
-/// Returns whether the nesting is shallow enough for libyaml to parse in reasonable time.
-fn is_within_nesting_limit(text: &str) -> bool {
-    let mut depth = 0_usize;
-    text.lines().all(|line| {
-        // Count the `-`, `?` and `:` indicators on this line. Each can open a nested YAML block collection.
-        let mut indicators = 0;
-        line.bytes().all(|byte| {
-            match byte {
-                b'[' | b'{' => depth += 1,
-                b']' | b'}' => depth = depth.saturating_sub(1),
-                b'-' | b'?' | b':' => indicators += 1,
-                _ => {}
-            }
-            depth < MAX_NESTING_DEPTH && indicators < MAX_NESTING_DEPTH
-        })
-    })
 }
 
 fn check_toml(text: &str) -> Result<(), SyntaxError> {
@@ -280,6 +229,12 @@ mod tests {
         for format in FORMATS {
             assert_eq!(validate(b"12 # \xe4", format), Err(CheckError::InvalidEncoding(5)));
         }
+    }
+
+    #[test]
+    fn accepts_long_lines_in_yaml_that_only_libyaml_reads() {
+        let text = format!("# {}\na: 'b\nc'#comment\n", "-".repeat(300));
+        assert_eq!(validate(text.as_bytes(), FileFormat::Yaml), Ok(()));
     }
 
     #[test]

@@ -400,6 +400,7 @@ mod tests {
             ("{{ db | from_json | to_yaml }}", "host: a<b\nports:\n- 1\n- 2"),
             ("{{ 'true' | to_yaml }}", "'true'"),
             ("{{ ('a: &x {b: [1, ~]}\\nc: {<<: *x}' | from_yaml).c }}", r#"{"b": [1, null]}"#),
+            ("{{ ('a: &x {b: 1}\\nc: &y {<<: *x}\\nd: {<<: [*y, {b: 2}]}' | from_yaml).d }}", r#"{"b": 1}"#),
         ] {
             assert_eq!(rendered(text).as_deref(), Ok(expected), "{text}");
         }

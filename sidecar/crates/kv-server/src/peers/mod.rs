@@ -23,7 +23,7 @@ use std::{
 use gossip::{CloseReason, ConnectFailure, ConnectionId, NodeOutput};
 use sidecar_base::problem::Problem;
 use sidecar_core::discovery::BackendSetReceiver;
-use sidecar_net::{Socket, WorkerQueue, tls::ClientAuthRegistry};
+use sidecar_net::{Socket, WorkerQueue, limits::LogThrottle, tls::ClientAuthRegistry};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinSet, spawn_local, yield_now},
@@ -36,7 +36,7 @@ use self::{
     network::PeerNetwork,
 };
 pub(crate) use self::{shared_key::SharedKey, trust::PeerTrust};
-use super::{local::LocalStore, log_limiter::LogLimiter, problems::Isolation};
+use super::{local::LocalStore, problems::Isolation};
 
 /// Inbound peer connections allowed beyond one per member. Each member connects if its clients wait for all.
 const SPARE_INBOUND_CONNECTIONS: usize = 256;
@@ -58,7 +58,18 @@ pub(super) struct PeerManager {
     large_frame_permits: Semaphore,
     /// Why the node last rejected an authenticated peer, unless one has been connected since.
     last_rejection: Cell<Option<CloseReason>>,
-    log_limiter: LogLimiter,
+    log_throttles: LogThrottles,
+}
+
+/// One throttle for each message that any connection can cause.
+#[derive(Debug, Default)]
+struct LogThrottles {
+    too_many_connections: LogThrottle,
+    hangup: LogThrottle,
+    untrusted_client: LogThrottle,
+    untrusted_server: LogThrottle,
+    failed_connect: LogThrottle,
+    rejected_peer: LogThrottle,
 }
 
 impl PeerManager {
@@ -73,7 +84,7 @@ impl PeerManager {
             inbound_permits: Arc::new(Semaphore::new(SPARE_INBOUND_CONNECTIONS)),
             large_frame_permits: Semaphore::new(MAX_CONCURRENT_LARGE_FRAMES),
             last_rejection: Cell::new(None),
-            log_limiter: LogLimiter::default(),
+            log_throttles: LogThrottles::default(),
         })
     }
 
@@ -184,7 +195,7 @@ impl PeerManager {
                     let peers = Rc::clone(&self);
                     handshakes.spawn_local(async move { peers.serve_connection(socket, Some(permit)).await });
                 }
-                (Err(_), _) if self.log_limiter.should_log("full") => {
+                (Err(_), _) if self.log_throttles.too_many_connections.should_log() => {
                     tracing::warn!(
                         connections = SPARE_INBOUND_CONNECTIONS + self.peak_member_count.get(),
                         "too many inbound peer connections"
@@ -208,11 +219,11 @@ impl PeerManager {
                 // Pods find each other before they have certificates, and a side without one just hangs up.
                 let lacks_certificate = error.get_ref().is_some_and(|cause| cause.is::<Problem>());
                 if lacks_certificate || error.kind() == io::ErrorKind::UnexpectedEof {
-                    if self.log_limiter.should_log("hangup") {
+                    if self.log_throttles.hangup.should_log() {
                         let peer = address.map(tracing::field::display);
                         tracing::info!(peer, %error, "peer connection ended before authentication");
                     }
-                } else if self.log_limiter.should_log("greet") {
+                } else if self.log_throttles.untrusted_client.should_log() {
                     let peer = address.map(|peer| SocketAddr::new(peer.ip().to_canonical(), peer.port()));
                     let peer = peer.map(tracing::field::display);
                     tracing::warn!(peer, %error, "rejected connection that failed peer authentication");
@@ -236,11 +247,11 @@ impl PeerManager {
                     _ => ConnectFailure::Unreachable,
                 };
                 if let Some(network) = network.filter(|_| failure == ConnectFailure::Rejected)
-                    && self.log_limiter.should_log("distrust")
+                    && self.log_throttles.untrusted_server.should_log()
                 {
                     let fix = network.trust().mismatch().remedy;
                     tracing::warn!(peer = %address, %error, "failed to authenticate peer; {fix}");
-                } else if self.log_limiter.should_log("connect") {
+                } else if self.log_throttles.failed_connect.should_log() {
                     tracing::info!(peer = %address, %error, "failed to connect to peer; trying others");
                 }
                 self.local_store.node().on_connect_failed(self.local_store.now(), address, failure);
@@ -311,7 +322,7 @@ impl PeerManager {
         link.close();
         if reason.is_rejection() {
             self.last_rejection.set(Some(reason));
-            if self.log_limiter.should_log("refusal") {
+            if self.log_throttles.rejected_peer.should_log() {
                 tracing::warn!(%reason, "rejected peer");
             }
         }

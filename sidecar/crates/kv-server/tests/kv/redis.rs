@@ -1,4 +1,4 @@
-//! Tests the Redis port. `e2e/tests/redis_clients` compares its commands with Valkey's.
+//! Tests the Redis port. `e2e/suites/redis` compares its commands with Valkey's.
 
 use crate::{
     peers::{SHARED_KEY, start_member},

@@ -1,4 +1,4 @@
-//! The UDP proxy. A [`listener`] runs one [`worker`] per thread, each with a [`table`] of [`session`]s. The
+//! The UDP proxy. A [`listener`] runs one [`worker`] per thread, each with a table of [`session`]s. The
 //! workers share one [`session_limit`] and forward datagrams with [`send`].
 //!
 //! A session pins a client to one backend until it has been idle for a while. Any number of responses is
@@ -16,7 +16,6 @@ mod session_limit;
 mod settings;
 mod sockets;
 mod spare_buffers;
-mod table;
 mod worker;
 
 pub use listener::{UdpListener, UdpListenerParts};

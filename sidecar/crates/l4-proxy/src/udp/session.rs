@@ -46,6 +46,7 @@ pub(super) struct ClientDatagramReceiver {
 /// An entry in the session table. Dropping it closes the session.
 pub(super) struct Session {
     pub(super) upstream: Rc<Upstream>,
+    pub(super) last_used: Instant,
     /// The task that forwards responses to the client.
     pub(super) response_task: AbortOnDropHandle<()>,
     /// A dedicated socket for this client. `None` while its datagrams arrive on the listener's socket.
@@ -100,8 +101,6 @@ pub(super) struct Upstream {
     /// The version of the worker's backend list at the time this session's backend was last checked. The
     /// check is repeated when the list changes.
     pub(super) validated_picker_generation: Cell<u64>,
-    /// Index in the session table.
-    pub(super) session_table_index: Cell<usize>,
     gso_to_backend: Cell<bool>,
     pub(super) gso_to_client: Cell<bool>,
     /// Used for loop detection. If the backend is another listener in this process, this tells it which
@@ -133,7 +132,6 @@ impl Upstream {
             is_response_check_scheduled: Cell::new(false),
             is_backend_unreachable: Cell::new(false),
             validated_picker_generation: Cell::new(generation),
-            session_table_index: Cell::new(usize::MAX),
             gso_to_backend: Cell::new(gso_supported),
             gso_to_client: Cell::new(gso_supported),
             _loop_detection_guard: registered_source,

@@ -100,7 +100,7 @@ pub(super) async fn open(
     {
         Stream::from(tunnel).reset_on_drop();
     } else {
-        serve_http(state, address, (tunnel, server, permit), header.caller_retries()).await;
+        serve_http(state, address, (tunnel, server, permit), header.is_pooled).await;
     }
     Ok(None)
 }

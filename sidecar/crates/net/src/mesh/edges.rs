@@ -151,7 +151,6 @@ impl EdgeTable {
             if stats.requests == 0 && edge.counters.is_port_closed.load(Relaxed) {
                 set_outcomes(&mut stats, OutcomeCounts { refused: 1, ..OutcomeCounts::default() });
             }
-            stats.fill_coarse_latency();
             (stats.requests > 0 || stats.open_connections > 0).then(|| Edge { key: key.clone(), stats })
         });
         let mut edges: Vec<Edge> = edges.collect();
@@ -280,12 +279,12 @@ fn push_bounded<T>(ring: &mut VecDeque<T>, item: T) {
 
 fn set_outcomes(stats: &mut EdgeStats, outcomes: OutcomeCounts) {
     (stats.requests, stats.failures) = (outcomes.total(), outcomes.failures());
-    stats.outcomes = Some(outcomes);
+    stats.outcomes = outcomes;
 }
 
 /// Reduces the counters of `stats` to what was added since `earlier`.
 fn subtract(stats: &mut EdgeStats, earlier: &EdgeStats) {
-    let outcomes = stats.outcomes.unwrap_or_default().saturating_sub(earlier.outcomes.unwrap_or_default());
+    let outcomes = stats.outcomes.saturating_sub(earlier.outcomes);
     set_outcomes(stats, outcomes);
     stats.denied -= earlier.denied;
     stats.encrypted -= earlier.encrypted;
@@ -336,9 +335,9 @@ mod tests {
         assert_eq!(recent(&table)[0].requests, 3);
         table.take_snapshot(Vec::new());
         let stats = &recent(&table)[0];
-        assert_eq!((stats.requests, stats.failures, stats.latency[1]), (2, 2, 2));
+        assert_eq!((stats.requests, stats.failures), (2, 2));
         assert_eq!(stats.fine_latency, [0, 0, 2]);
-        assert_eq!(stats.outcomes, Some(OutcomeCounts { server_error: 2, ..OutcomeCounts::default() }));
+        assert_eq!(stats.outcomes, OutcomeCounts { server_error: 2, ..OutcomeCounts::default() });
         assert_eq!(stats.failed_methods, [("/shop.Cart/Add".to_owned(), 1)].into());
         assert_eq!(table.totals()[0].0.stats.requests, 3);
     }

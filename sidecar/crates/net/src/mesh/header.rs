@@ -78,12 +78,6 @@ impl TunnelHeader {
         }
     }
 
-    /// Returns `true` if the client retries a request that is reported as unprocessed.
-    pub fn caller_retries(&self) -> bool {
-        // Older sidecars do not say so, but they name a pod only if they have chosen it.
-        self.is_pooled || self.protocol == TunnelProtocol::Http && self.pod_uid.is_some()
-    }
-
     pub(super) fn send_request(&self, connection: &mut Connection, ip: IpAddr) -> Option<StreamId> {
         let authority = SocketAddr::new(ip, self.port).to_string();
         let pseudo = PseudoHeaders {
@@ -195,8 +189,6 @@ impl TunnelHeader {
                 _ => {}
             }
         }
-        // Older sidecars do not label their probes.
-        parsed.is_health_check |= parsed.protocol == TunnelProtocol::Probe;
         Ok(parsed)
     }
 }
@@ -209,7 +201,7 @@ impl TunnelReply {
         match self {
             Self::Accepted => 0,
             Self::Denied => 1,
-            // An older client would take a new value for a failed handshake, and might fall back to plaintext.
+            // A client would take an unknown value for a failed handshake, and might fall back to plaintext.
             Self::ApplicationDown | Self::Overloaded => 2,
             Self::WrongPod => 3,
         }

@@ -63,8 +63,6 @@ enum Slot {
         port: TunnelPort,
         checked_at: Instant,
     },
-    /// The peer is too old to share a tunnel.
-    Unsupported,
     Failed {
         failure: TunnelFailure,
         at: Instant,
@@ -120,11 +118,9 @@ impl TunnelPool {
     }
 
     async fn get_or_dial(&self, request: DialRequest<'_>) -> Result<DialedTunnel, TunnelFailure> {
-        // Boxed, because most calls need no handshake.
-        let dial_dedicated =
-            || Box::pin(self.dialer.dial(DialRequest { may_share: false, ..request }, || {}));
         if !request.may_share {
-            return dial_dedicated().await;
+            // Boxed, because most calls need no handshake.
+            return Box::pin(self.dialer.dial(request, || {})).await;
         }
         let started = Instant::now();
         let entry = self.entry(request);
@@ -148,10 +144,6 @@ impl TunnelPool {
                     entry.has_connected.store(false, Ordering::Relaxed);
                 }
             },
-            Slot::Unsupported => {
-                drop(slot);
-                return dial_dedicated().await;
-            }
             // A caller that has waited for a dial shares its failure, unless it can afford to wait longer.
             Slot::Failed { failure, at }
                 if *at > started
@@ -167,7 +159,7 @@ impl TunnelPool {
             Ok(DialedTunnel::Shared(tunnel, port)) => {
                 Slot::Open { tunnel: Arc::downgrade(tunnel), port: *port, checked_at: Instant::now() }
             }
-            Ok(DialedTunnel::Dedicated(_)) => Slot::Unsupported,
+            Ok(DialedTunnel::Dedicated(_)) => Slot::Empty,
             Err(failure) => Slot::Failed { failure: failure.clone(), at: Instant::now() },
         };
         dialed

@@ -6,31 +6,29 @@ mod bypass;
 mod pool;
 mod proxy;
 mod proxy_env;
+mod server;
+#[cfg(test)]
+mod tests;
 
-use std::{fmt, io, net::IpAddr, sync::Arc, time::Duration};
+use std::{fmt, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use crds::units::{Address, HttpUrl};
+use crds::units::HttpUrl;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::{Full, LengthLimitError};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use sidecar_base::problem::Problem;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
+use self::pool::{Connection, Pool};
 pub use self::{
-    pool::PooledEndpoint,
     proxy::Proxy,
     proxy_env::{configured_proxy, select_proxy},
+    server::{RemoteServer, ResolveError},
 };
-use crate as net;
 use crate::{
-    ConnectTarget, Stream,
-    dns::{DnsResolver, LookupError},
-    http_client,
+    dns::DnsResolver,
     tls::{TlsClient, TlsPeer},
 };
-
-/// Maximum number of resolved addresses to try, in order.
-const MAX_CONNECT_ATTEMPTS: usize = 3;
 
 /// A URL, with the TLS and DNS settings for connecting to it.
 pub struct RemoteEndpoint {
@@ -40,6 +38,8 @@ pub struct RemoteEndpoint {
     /// Whether `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply.
     honors_proxy_env: bool,
     uses_mesh: bool,
+    /// `None` if each request has a connection of its own.
+    pool: Option<Pool>,
 }
 
 /// A request to a [`RemoteEndpoint`], with its limits.
@@ -58,10 +58,7 @@ pub struct RequestSpec {
 #[derive(Debug, thiserror::Error)]
 #[error("{}", Problem::from(self))]
 pub enum RemoteError {
-    Lookup {
-        host: String,
-        source: LookupError,
-    },
+    Lookup(ResolveError),
     Connect(#[source] io::Error),
     Http(#[source] hyper::Error),
     Body(Box<dyn std::error::Error + Send + Sync>),
@@ -79,7 +76,7 @@ pub enum RemoteError {
 impl From<&RemoteError> for Problem {
     fn from(error: &RemoteError) -> Self {
         let (message, remedy) = match error {
-            RemoteError::Lookup { host, source } => (format!("failed to resolve {host}: {source}"), ""),
+            RemoteError::Lookup(error) => (error.to_string(), ""),
             RemoteError::Connect(error) => (
                 format!("cannot connect ({error})"),
                 "check the URL, and that the pod is allowed to reach it",
@@ -112,7 +109,7 @@ pub fn describe_hyper_error(error: &hyper::Error) -> String {
 impl RemoteEndpoint {
     /// Creates an endpoint. `tls` is required for `https` URLs.
     pub fn new(url: HttpUrl, tls: Option<Arc<TlsClient>>, dns: Arc<dyn DnsResolver>) -> Self {
-        Self { url, tls, dns, honors_proxy_env: false, uses_mesh: true }
+        Self { url, tls, dns, honors_proxy_env: false, uses_mesh: true, pool: None }
     }
 
     /// Sends requests through the forward proxy that the environment selects for the URL, if any.
@@ -125,6 +122,13 @@ impl RemoteEndpoint {
     #[must_use]
     pub fn outside_mesh(self) -> Self {
         Self { uses_mesh: false, ..self }
+    }
+
+    /// Reuses connections. Requests must be idempotent, because one is repeated on a new connection if the server
+    /// closes an idle one without responding.
+    #[must_use]
+    pub fn with_pool(self) -> Self {
+        Self { pool: Some(Pool::default()), ..self }
     }
 
     /// Returns the URL for use in messages, without the query, which may contain secrets.
@@ -150,32 +154,31 @@ impl RemoteEndpoint {
         spec: RequestSpec,
         accept_status: fn(StatusCode) -> bool,
     ) -> Result<Response<Bytes>, RemoteError> {
-        let start = Instant::now();
-        let limit = spec.timeout;
-        let connect_timeout = |_| RemoteError::Connect(io::ErrorKind::TimedOut.into());
-        let (stream, forward_proxy) =
-            timeout(limit, self.connect(limit)).await.map_err(connect_timeout)??;
-        let remaining = limit.saturating_sub(start.elapsed());
-        timeout(remaining, self.exchange(stream, forward_proxy, spec, accept_status))
-            .await
-            .map_err(|_| RemoteError::TimedOut(limit))?
+        let deadline = Instant::now() + spec.timeout;
+        let exchange =
+            |connection| timeout_at(deadline, self.exchange(connection, spec.clone(), accept_status));
+        if let Some(connection) = self.pool.as_ref().and_then(Pool::checkout) {
+            match exchange(connection).await.map_err(|_| RemoteError::TimedOut(spec.timeout))? {
+                Err(RemoteError::Http(_)) => {}
+                result => return result,
+            }
+        }
+        let connection = timeout_at(deadline, self.connect(spec.timeout)).await;
+        let connection = connection.map_err(|_| RemoteError::Connect(io::ErrorKind::TimedOut.into()))??;
+        exchange(connection).await.map_err(|_| RemoteError::TimedOut(spec.timeout))?
     }
 
-    /// Sends the request on `stream` and reads the response. `forward_proxy` is set if the stream carries
-    /// plain HTTP to a proxy.
+    /// Sends the request and reads the response. Only a complete exchange returns the connection to the pool.
     async fn exchange(
         &self,
-        stream: Stream,
-        forward_proxy: Option<&Proxy>,
+        mut connection: Connection,
         spec: RequestSpec,
         accept_status: fn(StatusCode) -> bool,
     ) -> Result<Response<Bytes>, RemoteError> {
-        let max_response_bytes = spec.max_response_bytes;
-        let mut request = self.build_request(forward_proxy, spec)?;
-        request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-        let response =
-            http_client::send(stream, request, max_response_bytes).await.map_err(RemoteError::Http)?;
-        if let Some(proxy) = forward_proxy {
+        let max_bytes = spec.max_response_bytes;
+        let request = self.build_request(connection.forward_proxy, spec)?;
+        let response = connection.sender.send_request(request).await.map_err(RemoteError::Http)?;
+        if let Some(proxy) = connection.forward_proxy {
             proxy.check_authorized(response.status()).map_err(RemoteError::Connect)?;
         }
         if !accept_status(response.status()) {
@@ -183,8 +186,12 @@ impl RemoteEndpoint {
             return Err(RemoteError::Status { status: response.status(), retry_after });
         }
         let (head, body) = response.into_parts();
-        let body = body.read().await.map_err(|error| to_body_error(error, max_response_bytes))?;
-        Ok(Response::from_parts(head, body))
+        let body = Limited::new(body, max_bytes).collect().await;
+        let body = body.map_err(|error| to_body_error(error, max_bytes))?;
+        if let Some(pool) = &self.pool {
+            pool.put(connection);
+        }
+        Ok(Response::from_parts(head, body.to_bytes()))
     }
 
     fn build_request(
@@ -205,6 +212,9 @@ impl RemoteEndpoint {
             );
             let agent = HeaderValue::from_static(concat!("sidecar/", env!("CARGO_PKG_VERSION")));
             headers.entry(header::USER_AGENT).or_insert(agent);
+            if self.pool.is_none() {
+                headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
             // hyper omits `Content-Length` for an empty body, but some servers reject a POST without it.
             if !matches!(spec.method, Method::GET | Method::HEAD) {
                 headers.insert(header::CONTENT_LENGTH, spec.body.len().into());
@@ -213,57 +223,32 @@ impl RemoteEndpoint {
         Ok(request.body(Full::new(spec.body))?)
     }
 
-    /// Connects to the server, directly or through a proxy. Also returns the proxy if requests must be
-    /// addressed to it, which is the case for plain HTTP.
-    async fn connect(&self, limit: Duration) -> Result<(Stream, Option<&'static Proxy>), RemoteError> {
+    /// Connects to the server, directly or through a proxy.
+    async fn connect(&self, limit: Duration) -> Result<Connection, RemoteError> {
         let Self { url, dns, .. } = self;
         let proxy = match self.honors_proxy_env {
             true => select_proxy(url.is_secure(), url.host(), url.port(), &**dns).await,
             false => Ok(None),
         };
-        let Some(proxy) = proxy.map_err(RemoteError::Connect)? else {
-            return Ok((self.connect_directly(limit).await?, None));
+        let proxy = proxy.map_err(RemoteError::Connect)?;
+        let tls = self.tls.as_ref().map(|client| TlsPeer::for_host(Arc::clone(client), url.host()));
+        let server = RemoteServer {
+            host: url.host(),
+            port: url.port(),
+            tls: tls.as_ref(),
+            alpn: &[b"http/1.1"],
+            dns: &**dns,
+            uses_mesh: self.uses_mesh,
         };
         // Use a slightly shorter timeout for the proxy, so that the error names the proxy if it does not
         // respond.
-        let limit = limit.mul_f32(0.9);
-        let connected = match self.tls.as_ref().filter(|_| url.is_secure()) {
-            Some(client) => {
-                let peer = TlsPeer::for_host(Arc::clone(client), url.host());
-                let tunnel = proxy.tunnel(url.host(), url.port(), &peer, &[b"http/1.1"], &**dns, limit);
-                tunnel.await.map(|stream| (stream, None))
+        let limit = if proxy.is_some() { limit.mul_f32(0.9) } else { limit };
+        match server.connect(proxy, limit).await {
+            Ok(stream) => {
+                Connection::new(stream, proxy.filter(|_| tls.is_none())).await.map_err(RemoteError::Http)
             }
-            None => proxy.connect(&**dns, limit).await.map(|stream| (stream, Some(proxy))),
-        };
-        connected.map_err(RemoteError::Connect)
-    }
-
-    async fn connect_directly(&self, limit: Duration) -> Result<Stream, RemoteError> {
-        let host = self.url.host();
-        let addresses: Vec<IpAddr> = match host.parse() {
-            Ok(address) => vec![address],
-            Err(_) => {
-                let answer = self.dns.lookup(host, &[]).await;
-                answer.map_err(|source| RemoteError::Lookup { host: host.to_owned(), source })?.addresses
-            }
-        };
-        // Split the timeout, so that an unresponsive address leaves time for the next one.
-        let limit = limit / addresses.len().clamp(1, MAX_CONNECT_ATTEMPTS) as u32;
-        let mut last_error = io::Error::other("the name has no address");
-        for address in addresses.into_iter().take(MAX_CONNECT_ATTEMPTS) {
-            let address = Address::from((address, self.url.port()));
-            let peer = self.tls.as_ref().map(|client| TlsPeer::new(Arc::clone(client), &address, Some(host)));
-            let target = ConnectTarget::new(&address, peer.as_ref());
-            let connected = match self.uses_mesh {
-                true => net::connect_via_mesh(target, &[b"http/1.1"], limit).await,
-                false => net::connect(target, &[b"http/1.1"], &[], limit).await,
-            };
-            match connected {
-                Ok(stream) => return Ok(stream),
-                Err(error) => last_error = error,
-            }
+            Err(error) => Err(error.downcast().map_or_else(RemoteError::Connect, RemoteError::Lookup)),
         }
-        Err(RemoteError::Connect(last_error))
     }
 }
 

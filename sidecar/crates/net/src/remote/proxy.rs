@@ -1,26 +1,17 @@
-//! Connections to and through an HTTP forward proxy.
+//! An HTTP forward proxy: its URL, its credentials and its tunnels.
 //!
 //! TLS is tunneled with CONNECT. Plain requests are sent to the proxy with an absolute URL, because most
 //! proxies allow CONNECT only to port 443.
 
-use std::{fmt, io, sync::Arc, time::Duration};
+use std::{fmt, io};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use crds::units::{Address, HttpUrl};
+use crds::units::HttpUrl;
 use http::{HeaderMap, HeaderValue, StatusCode, header::PROXY_AUTHORIZATION};
 use percent_encoding::percent_decode_str;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},
-    net::UnixStream,
-    time::timeout,
-};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate as net;
-use crate::{
-    ConnectTarget, Socket, Stream,
-    dns::DnsResolver,
-    tls::{TlsClient, TlsPeer},
-};
+use crate::Stream;
 
 /// Maximum size of the response headers for a CONNECT request.
 const MAX_HEAD_BYTES: usize = 16 * 1024;
@@ -28,7 +19,7 @@ const MAX_HEADERS: usize = 100;
 
 /// A forward proxy. It is displayed without its credentials.
 pub struct Proxy {
-    url: HttpUrl,
+    pub(super) url: HttpUrl,
     authorization: Option<HeaderValue>,
 }
 
@@ -62,51 +53,15 @@ impl Proxy {
         }
     }
 
-    /// Connects to the proxy for plain HTTP requests.
-    pub async fn connect(&self, dns: &dyn DnsResolver, limit: Duration) -> io::Result<Stream> {
-        self.with_timeout(limit, self.connect_to_proxy(dns, limit)).await
-    }
-
-    /// Opens a TLS connection to a server through the proxy, which resolves `host`.
-    pub async fn tunnel(
-        &self,
-        host: &str,
-        port: u16,
-        peer: &TlsPeer,
-        alpn: &[&[u8]],
-        dns: &dyn DnsResolver,
-        limit: Duration,
-    ) -> io::Result<Stream> {
-        let tunnel = async {
-            let mut stream = self.connect_to_proxy(dns, limit).await?;
-            stream.write_all(&self.connect_request(host, port)).await?;
-            stream.flush().await?;
-            match read_status(&mut stream).await? {
-                status if status.is_success() => {
-                    peer.handshake(into_tunnel_socket(stream)?, alpn, false).await
-                }
-                status => Err(rejection_error(status)),
-            }
-        };
-        self.with_timeout(limit, tunnel).await
-    }
-
-    async fn connect_to_proxy(&self, dns: &dyn DnsResolver, limit: Duration) -> io::Result<Stream> {
-        let host = self.url.host();
-        let addresses = match host.parse() {
-            Ok(address) => vec![address],
-            Err(_) => dns.lookup(host, &[]).await.map_err(io::Error::other)?.addresses,
-        };
-        let addresses: Vec<Address> = addresses.into_iter().map(|ip| (ip, self.url.port()).into()).collect();
-        let (first, alternate_addresses) = addresses.split_first().ok_or(io::ErrorKind::NotFound)?;
-        let tls = self.url.is_secure().then(|| TlsClient::from_ca_bundle(None, true)).transpose();
-        let peer = tls.map_err(io::Error::other)?.map(|client| TlsPeer::for_host(Arc::new(client), host));
-        net::connect_via_mesh(
-            ConnectTarget { alternate_addresses, ..ConnectTarget::new(first, peer.as_ref()) },
-            &[b"http/1.1"],
-            limit,
-        )
-        .await
+    /// Asks the proxy at the end of `stream` for a tunnel to `host`, which the proxy resolves. hyper-util's
+    /// `Tunnel` is not used, because its errors omit the status, on which the remedy depends.
+    pub(super) async fn open_tunnel(&self, stream: &mut Stream, host: &str, port: u16) -> io::Result<()> {
+        stream.write_all(&self.connect_request(host, port)).await?;
+        stream.flush().await?;
+        match read_status(stream).await? {
+            status if status.is_success() => Ok(()),
+            status => Err(rejection_error(status)),
+        }
     }
 
     fn connect_request(&self, host: &str, port: u16) -> Vec<u8> {
@@ -120,17 +75,7 @@ impl Proxy {
         request
     }
 
-    /// Applies the connect timeout and adds the proxy's URL to errors.
-    async fn with_timeout(
-        &self,
-        limit: Duration,
-        connecting: impl Future<Output = io::Result<Stream>>,
-    ) -> io::Result<Stream> {
-        let result = timeout(limit, connecting).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        result.map_err(|error| self.add_proxy_to_error(&error))
-    }
-
-    fn add_proxy_to_error(&self, error: &io::Error) -> io::Error {
+    pub(super) fn add_proxy_to_error(&self, error: &io::Error) -> io::Error {
         io::Error::new(error.kind(), format!("via proxy {self}: {error}"))
     }
 }
@@ -179,26 +124,18 @@ async fn read_status(stream: &mut Stream) -> io::Result<StatusCode> {
     Err(invalid())
 }
 
-/// Converts the connection to the proxy into a socket for the tunneled TLS handshake. If that connection uses
-/// TLS itself, it is relayed through a socket pair.
-fn into_tunnel_socket(stream: Stream) -> io::Result<Socket> {
-    match stream {
-        Stream::Plain(socket) => Ok(socket),
-        mut tls @ Stream::Tls(_) => {
-            let (near, mut far) = UnixStream::pair()?;
-            // Errors are ignored here. If copying fails, `far` is closed and the returned socket reports EOF.
-            tokio::spawn(async move { copy_bidirectional(&mut far, &mut tls).await });
-            Ok(Socket::Unix(near))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::{sync::Arc, time::Duration};
+
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::dns::SystemDns;
+    use crate::{
+        dns::SystemDns,
+        remote::RemoteServer,
+        tls::{TlsClient, TlsPeer},
+    };
 
     #[test]
     fn parses_proxy_url() {
@@ -245,7 +182,15 @@ mod tests {
                 socket.read_to_end(&mut Vec::new()).await
             };
             let dns = SystemDns::default();
-            let tunnel = proxy.tunnel("a.test", 443, &peer, &[], &dns, Duration::from_secs(20));
+            let server = RemoteServer {
+                host: "a.test",
+                port: 443,
+                tls: Some(&peer),
+                alpn: &[],
+                dns: &dns,
+                uses_mesh: true,
+            };
+            let tunnel = server.connect(Some(&proxy), Duration::from_secs(20));
             let error = tokio::join!(tunnel, serve).0.unwrap_err().to_string();
             assert!(error.starts_with(&format!("via proxy http://{address}: ")), "{error}");
             assert!(error.contains(expected), "{error}");

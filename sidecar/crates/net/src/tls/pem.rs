@@ -2,16 +2,13 @@
 //!
 //! Files get concatenated with `cat`, edited by hand and saved on Windows. Sections may therefore share a
 //! line, and lines may be indented, start with a byte order mark or have trailing whitespace. A malformed
-//! section is an error, so that none is ignored silently.
-
-use std::borrow::Cow;
+//! section is an error, so that none is ignored silently. `pem::parse_many` would skip a truncated last
+//! section and reject one that is commented out, so the `pem` crate only decodes single sections.
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::parse_x509_certificate;
 
-const BEGIN_MARKER: &[u8] = b"-----BEGIN ";
-const END_MARKER: &[u8] = b"-----END ";
-const DASHES: &[u8] = b"-----";
+const DASHES: &str = "-----";
 
 /// The ASN.1 SEQUENCE tag. A file that starts with it may be DER instead of PEM.
 const DER_SEQUENCE_TAG: u8 = 0x30;
@@ -63,27 +60,29 @@ pub(super) fn parse_sections(file: &[u8]) -> Result<Vec<PemSection>, PemError> {
     if file.first() == Some(&DER_SEQUENCE_TAG) {
         return Ok(parse_der(file).into_iter().collect());
     }
-    let text = decode_utf16(file);
+    let text = decode_markers_and_base64(file);
     let mut sections = Vec::new();
     let mut open: Option<UnterminatedSection<'_>> = None;
-    for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        let number = number + 1;
-        if open.is_none() && trim_line(line).starts_with(b"#") {
+    for (number, line) in (1..).zip(text.lines()) {
+        let line = line.trim().trim_start_matches('\u{feff}').trim();
+        if open.is_none() && line.starts_with('#') {
             continue;
         }
-        for token in split_at_markers(trim_line(line)) {
-            if let Some(label) = parse_label(token, BEGIN_MARKER) {
+        for (index, token) in line.split_inclusive(DASHES).enumerate() {
+            let has_dashes_on_both_sides = index > 0 && token.ends_with(DASHES);
+            let marker = if has_dashes_on_both_sides { token.trim_matches('-') } else { "" };
+            if let Some(label) = marker.strip_prefix("BEGIN ") {
                 if let Some(UnterminatedSection { line, .. }) = open {
                     return Err(PemError { line, kind: PemErrorKind::MissingEnd });
                 }
                 open = Some(UnterminatedSection { line: number, label, lines: Vec::new() });
-            } else if let Some(label) = parse_label(token, END_MARKER) {
+            } else if let Some(label) = marker.strip_prefix("END ") {
                 let section =
                     open.take().ok_or(PemError { line: number, kind: PemErrorKind::MissingBegin })?;
                 let malformed = PemError { line: section.line, kind: PemErrorKind::Malformed };
                 sections.push(section.finish().filter(|_| section.label == label).ok_or(malformed)?);
             } else if let Some(open) = &mut open {
-                open.lines.push(token);
+                open.lines.push(token.trim_end_matches(DASHES));
             }
         }
     }
@@ -103,26 +102,26 @@ pub fn normalize_certificates(file: &[u8]) -> Result<Vec<String>, String> {
 /// A section whose END marker has not been reached yet.
 struct UnterminatedSection<'a> {
     line: usize,
-    label: &'a [u8],
-    lines: Vec<&'a [u8]>,
+    label: &'a str,
+    lines: Vec<&'a str>,
 }
 
 impl UnterminatedSection<'_> {
     fn finish(&self) -> Option<PemSection> {
         let part = |kind, content| Some(PemSection { line: self.line, kind, content });
         match self.label {
-            b"CERTIFICATE" | b"X509 CERTIFICATE" => {
+            "CERTIFICATE" | "X509 CERTIFICATE" => {
                 part(SectionKind::Certificate, self.decode()?.into_contents())
             }
-            b"TRUSTED CERTIFICATE" => {
+            "TRUSTED CERTIFICATE" => {
                 // Strip OpenSSL's trust settings, which follow the certificate.
                 let mut content = self.decode()?.into_contents();
                 let rest = parse_x509_certificate(&content).ok()?.0.len();
                 content.truncate(content.len() - rest);
                 part(SectionKind::Certificate, content)
             }
-            b"ENCRYPTED PRIVATE KEY" => part(SectionKind::EncryptedKey, self.decode()?.into_contents()),
-            b"PRIVATE KEY" | b"RSA PRIVATE KEY" | b"EC PRIVATE KEY" => {
+            "ENCRYPTED PRIVATE KEY" => part(SectionKind::EncryptedKey, self.decode()?.into_contents()),
+            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => {
                 let key = self.decode()?;
                 let Some(encryption) = key.headers().get("DEK-Info") else {
                     return part(SectionKind::Key, key.into_contents());
@@ -137,67 +136,22 @@ impl UnterminatedSection<'_> {
     }
 
     fn decode(&self) -> Option<pem::Pem> {
-        let mut text = [BEGIN_MARKER, self.label, DASHES, b"\n"].concat();
-        let mut in_headers = false;
-        for line in self.lines.iter().filter(|line| !line.is_empty()) {
-            let is_header = line.contains(&b':');
-            if in_headers && !is_header {
-                text.push(b'\n');
-            }
-            in_headers = is_header;
-            if is_header {
-                text.extend_from_slice(line);
-            } else {
-                text.extend(line.iter().filter(|byte| !byte.is_ascii_whitespace()));
-            }
-            text.push(b'\n');
-        }
-        pem::parse([&text, END_MARKER, self.label, DASHES].concat()).ok()
+        let (headers, base64): (Vec<&str>, Vec<&str>) =
+            self.lines.iter().partition(|line| line.contains(':'));
+        let body = format!("{}\n\n{}", headers.join("\n"), base64.concat());
+        pem::parse(format!("-----BEGIN {0}-----\n{body}\n-----END {0}-----", self.label)).ok()
     }
 }
 
-/// Converts UTF-16 to ASCII by dropping the zero bytes, which is sufficient for PEM. Other input is
-/// unchanged.
-fn decode_utf16(file: &[u8]) -> Cow<'_, [u8]> {
+/// Decodes the ASCII in a file. UTF-16 only loses its zero bytes, so that UTF-8 which was appended to it stays
+/// readable. Other characters may be garbled, which is harmless between sections and an error in base64.
+fn decode_markers_and_base64(file: &[u8]) -> String {
     match file {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-            file[2..].iter().copied().filter(|byte| *byte != 0).collect::<Vec<u8>>().into()
+        [0xff, 0xfe, utf16 @ ..] | [0xfe, 0xff, utf16 @ ..] => {
+            String::from_utf8_lossy(utf16).replace('\0', "")
         }
-        _ => file.into(),
+        _ => String::from_utf8_lossy(file).into_owned(),
     }
-}
-
-/// Trims whitespace and a UTF-8 byte order mark.
-fn trim_line(line: &[u8]) -> &[u8] {
-    let line = line.trim_ascii();
-    line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line).trim_ascii()
-}
-
-/// Splits a line before and after each BEGIN or END marker.
-fn split_at_markers(mut line: &[u8]) -> Vec<&[u8]> {
-    let mut tokens = Vec::new();
-    while let Some(start) =
-        [BEGIN_MARKER, END_MARKER].iter().filter_map(|marker| memchr::memmem::find(line, marker)).min()
-    {
-        if start > 0 {
-            tokens.push(line[..start].trim_ascii());
-            line = &line[start..];
-        }
-        // Skip the opening dashes.
-        let rest = &line[DASHES.len()..];
-        let end = memchr::memmem::find(rest, DASHES).map_or(line.len(), |end| 2 * DASHES.len() + end);
-        tokens.push(&line[..end]);
-        line = line[end..].trim_ascii_start();
-    }
-    if !line.is_empty() || tokens.is_empty() {
-        tokens.push(line);
-    }
-    tokens
-}
-
-/// Extracts `CERTIFICATE` from `-----BEGIN CERTIFICATE-----`.
-fn parse_label<'a>(token: &'a [u8], marker: &[u8]) -> Option<&'a [u8]> {
-    token.strip_prefix(marker)?.strip_suffix(DASHES)
 }
 
 /// Parses a file that contains a single DER certificate or key.
@@ -257,6 +211,7 @@ mod tests {
                     (lines + 1 + key.lines().count(), SectionKind::Certificate),
                 ]),
             ),
+            (format!("END OF CHAIN ----- -----BEGIN here\n-{pem}-"), Ok(vec![(2, SectionKind::Certificate)])),
             ("no PEM at all".to_owned(), Ok(Vec::new())),
             (String::new(), Ok(Vec::new())),
         ] {
@@ -272,6 +227,16 @@ mod tests {
         assert_eq!(section_kinds(der), Ok(vec![(1, SectionKind::Certificate)]));
         assert_eq!(parse_sections(pem.as_bytes()).unwrap()[0].content, der.as_ref());
         assert_eq!(section_kinds(&[DER_SEQUENCE_TAG, 3, 1, 2, 3]), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn parses_concatenated_files_in_different_encodings() {
+        let pem = generate_simple_self_signed(["a.test".to_owned()]).unwrap().cert.pem();
+        let utf16: Vec<u8> = format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let latin1 = [b"M\xfcller\n", pem.as_bytes()].concat();
+        let file = [&utf16[..], b"\n", &utf16, &latin1].concat();
+        assert_eq!(parse_sections(&file).unwrap().len(), 3);
+        assert_eq!(parse_sections(&latin1).unwrap().len(), 1);
     }
 
     #[test]

@@ -6,7 +6,6 @@ use std::{
     collections::HashMap,
     error::Error,
     fmt, io,
-    net::IpAddr,
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
@@ -24,7 +23,7 @@ use aws_smithy_runtime_api::client::{
     result::ConnectorError,
     runtime_components::RuntimeComponents,
 };
-use crds::{config::BackendProtocol, units::Address};
+use crds::config::BackendProtocol;
 use futures::future::BoxFuture;
 use http::{Request, Response, Uri, uri::Scheme};
 use hyper::body::Incoming;
@@ -36,16 +35,15 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
 use parking_lot::Mutex;
-use sidecar_net as net;
 use sidecar_net::{
-    ConnectTarget, Stream,
-    dns::{DnsResolver, SystemDns},
-    remote::{configured_proxy, select_proxy},
+    Stream, alpn_protocols,
+    dns::SystemDns,
+    remote::{RemoteServer, configured_proxy, select_proxy},
     tls::{self, TlsPeer},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::{Instant, timeout, timeout_at},
+    time::timeout,
 };
 
 /// How long idle connections are kept. It is shorter than typical server idle timeouts, so that the client
@@ -299,52 +297,11 @@ impl SdkDialer {
     ) -> io::Result<ServerConnection> {
         let (secure, host, port) = parse_tls_host_and_port(server);
         let proxy = via_proxy.then(|| configured_proxy(secure)).flatten();
-        let stream = match proxy {
-            None => self.connect_directly(server, connect_timeout).await?,
-            Some(proxy) if secure => {
-                let alpn = net::alpn_protocols(Some(BackendProtocol::Auto));
-                proxy
-                    .tunnel(host, port, &*self.tls_state_for_host(host)?, alpn, &self.dns, connect_timeout)
-                    .await?
-            }
-            Some(proxy) => proxy.connect(&self.dns, connect_timeout).await?,
-        };
+        let tls = secure.then(|| self.tls_state_for_host(host)).transpose()?;
+        let alpn = alpn_protocols(Some(BackendProtocol::Auto));
+        let server = RemoteServer { host, port, tls: tls.as_deref(), alpn, dns: &self.dns, uses_mesh: true };
+        let stream = server.connect(proxy, connect_timeout).await?;
         Ok(ServerConnection { stream, is_forward_proxy: proxy.is_some() && !secure })
-    }
-
-    async fn connect_directly(&self, server: &Uri, connect_timeout: Duration) -> io::Result<Stream> {
-        let deadline = Instant::now() + connect_timeout;
-        let (secure, host, port) = parse_tls_host_and_port(server);
-        let resolved = timeout_at(deadline, self.resolve(host)).await;
-        let resolved = resolved.map_err(|_| {
-            io::Error::new(io::ErrorKind::TimedOut, format!("DNS lookup for {host} timed out"))
-        })??;
-        let addresses: Vec<Address> = resolved.into_iter().map(|address| (address, port).into()).collect();
-        let Some((first, alternates)) = addresses.split_first() else {
-            return Err(io::Error::new(
-                io::ErrorKind::NotFound,
-                format!("failed to resolve {host}: no addresses"),
-            ));
-        };
-        let peer = if secure { Some(self.tls_state_for_host(host)?) } else { None };
-        let target =
-            ConnectTarget { alternate_addresses: alternates, ..ConnectTarget::new(first, peer.as_deref()) };
-        net::connect_via_mesh(
-            target,
-            net::alpn_protocols(Some(BackendProtocol::Auto)),
-            deadline.saturating_duration_since(Instant::now()),
-        )
-        .await
-    }
-
-    async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
-        if let Ok(address) = host.parse() {
-            return Ok(vec![address]);
-        }
-        let resolved = self.dns.lookup(host, &[]).await;
-        resolved.map(|resolved| resolved.addresses).map_err(|error| {
-            io::Error::new(io::ErrorKind::NotFound, format!("failed to resolve {host}: {error}"))
-        })
     }
 
     fn tls_state_for_host(&self, host: &str) -> io::Result<Arc<TlsPeer>> {

@@ -170,7 +170,7 @@ async fn flood(side: Side, protocol: &str, message: &'static [u8]) -> Vec<String
     retry("the status reports the overload", || {
         let (_, status) = testkit::get(pair.limited.admin_address, crds::admin::STATUS_PATH)?;
         let status: crds::admin::SidecarStatus = serde_json::from_str(&status).unwrap();
-        let mut problems = status.problems?.into_iter();
+        let mut problems = status.problems.into_iter();
         problems.find(|problem| problem.message.contains("rejecting traffic") && problem.failed_calls > 0)
     });
     let counts = format!("admitted {}, rejected {}", admitted.len(), rejected.len());

@@ -34,8 +34,12 @@ impl MeshedPod {
         let spec = pod.spec.filter(|spec| spec.host_network != Some(true))?;
         let container = |name: &str| spec.init_containers.iter().flatten().find(|found| found.name == name);
         let mut variables = container(SIDECAR_CONTAINER)?.env.iter().flatten();
-        let capture: MeshCapture =
-            variables.rfind(|variable| variable.name == MESH_ENV_VAR)?.value.as_ref()?.parse().ok()?;
+        let capture: MeshCapture = variables
+            .rfind(|variable| variable.name == MESH_ENV_VAR)?
+            .value
+            .as_ref()?
+            .parse()
+            .unwrap_or_default();
         let is_terminating = pod.metadata.deletion_timestamp.is_some();
         let status = pod.status.filter(|status| !(is_terminating && lacks_sandbox(status)));
         let status = status.unwrap_or_default();

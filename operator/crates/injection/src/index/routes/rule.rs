@@ -111,18 +111,6 @@ impl RouteRule {
                 Err(reason) => backend.unsupported_reason = Some(reason),
             }
         }
-        // The filters of a single backend apply to all of the rule's requests. Move them to the rule if that
-        // is valid, because older sidecars support only those.
-        if let [only] = &mut self.backends[..] {
-            let combined = [self.route.filters.as_slice(), only.filters.as_slice()].concat();
-            let is_valid = |index| self.route.describe_invalid_filter_in(&combined, index).is_none();
-            if (0..combined.len()).all(is_valid)
-                && only.filters.iter().all(|filter| filter.request_redirect.is_none())
-            {
-                self.route.filters = combined;
-                only.filters.clear();
-            }
-        }
     }
 
     /// Returns `true` if the rule has a redirect filter.
@@ -323,12 +311,12 @@ backendRefs: [{name: one, port: 80}, {group: example.com, kind: Bucket, name: tw
     }
 
     #[test]
-    fn single_backend_filters_move_to_rule() {
+    fn backend_keeps_its_own_filters() {
         let filter = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {remove: [a]}}]";
         let one = format!("{{name: a, port: 80, {filter}}}");
         let rule = parse(&format!("{{backendRefs: [{one}]}}")).unwrap();
-        assert_eq!((rule.unsupported_reason, rule.backends[0].filters.len()), (None, 0));
-        assert_eq!(rule.route.filters[0].request_header_modifier.as_ref().unwrap().remove, ["a"]);
+        assert_eq!((rule.unsupported_reason, rule.route.filters.len()), (None, 0));
+        assert_eq!(rule.backends[0].filters[0].request_header_modifier.as_ref().unwrap().remove, ["a"]);
         let rule = parse(&format!("{{{filter}, backendRefs: [{one}]}}")).unwrap();
         assert_eq!(
             (rule.unsupported_reason, rule.route.filters.len(), rule.backends[0].filters.len()),

@@ -161,7 +161,6 @@ impl HostCapturePlan {
         spec: &SidecarPolicySpec,
         placement: SidecarPlacement,
         mesh: &PodMesh,
-        is_current_image: bool,
         settings: &InjectSettings,
     ) -> Self {
         let InjectRequest { namespace, services, .. } = *request;
@@ -171,7 +170,7 @@ impl HostCapturePlan {
         let mut ports =
             listeners.map(|listener| listener.port).chain(spec.kv.iter().flat_map(|kv| kv.client_ports()));
         let uses_privileged_ports = ports.any(|port| (1..FIRST_UNPRIVILEGED_PORT).contains(&port));
-        let installer = choose_installer(pod, namespace, services, is_current_image, settings);
+        let installer = choose_installer(pod, namespace, services, settings);
         let mut plan = Self {
             uses_privileged_ports,
             installer: installer.clone().unwrap_or_default(),

@@ -90,7 +90,6 @@ pub(in crate::inject) fn choose_installer(
     pod: &PodView<'_>,
     namespace: &str,
     services: &dyn ServiceInfoSource,
-    is_current_image: bool,
     settings: &InjectSettings,
 ) -> Result<RuleInstaller, String> {
     if let Some(container) = pod.init_containers().iter().find(|container| is_redirect_container(container)) {
@@ -103,11 +102,10 @@ pub(in crate::inject) fn choose_installer(
     if pod.init_containers().iter().chain(pod.containers()).any(|other| name(other) == REDIRECT_CONTAINER) {
         return Err(format!("the pod already has a container named {REDIRECT_CONTAINER}"));
     }
-    // Many platforms forbid NET_ADMIN without labeling namespaces, so the agent is preferred. However, an older
-    // image may be unable to wait for it, and it cannot reach a runtime that has its own kernel.
-    let suits_agent = is_current_image && !pod.has_runtime_class();
+    // Many platforms forbid NET_ADMIN without labeling namespaces, so the agent is preferred. However, it cannot
+    // reach a runtime that has its own kernel.
     match services.allows_net_admin(namespace) {
-        true if settings.node_agent && suits_agent => Ok(RuleInstaller::NodeAgent),
+        true if settings.node_agent && !pod.has_runtime_class() => Ok(RuleInstaller::NodeAgent),
         true => Ok(RuleInstaller::InitContainer),
         false if settings.node_agent => Ok(RuleInstaller::NodeAgent),
         false => Err(net_admin_denied_message(namespace)),
@@ -218,14 +216,9 @@ impl PodRules<'_> {
         if self.installer == RuleInstaller::NodeAgent {
             args.push(WAIT_FLAG.to_owned());
         }
-        let flags: &[&str] = match self.mesh.capture {
-            Some(MeshCapture::Transparent) => &["--all-tcp", "--inbound"],
-            Some(MeshCapture::Redirect) => &["--all-tcp"],
-            Some(MeshCapture::Filtered) => &["--all-tcp", "--filter"],
-            Some(MeshCapture::HostsFile) | None => &[],
-        };
-        args.extend(flags.iter().map(|flag| (*flag).to_owned()));
-        args.extend(repeat_flag("--open", &self.mesh.open));
+        if self.mesh.capture == Some(MeshCapture::Transparent) {
+            args.extend(["--all-tcp", "--inbound"].map(str::to_owned));
+        }
         args.extend(repeat_flag("--network", &self.mesh.networks));
         args.extend(repeat_flag("--skip-port", &self.mesh.skip_ports));
         args.extend(repeat_flag("--skip-network", &self.mesh.skip_networks));

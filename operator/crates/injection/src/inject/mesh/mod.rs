@@ -1,6 +1,5 @@
 //! The Services of a mesh, a pod's record of its part in it, and the [`probes`] that its sidecar runs.
 
-pub(crate) mod images;
 pub(super) mod members;
 mod merge;
 pub(super) mod probes;
@@ -30,9 +29,6 @@ pub struct PodMesh {
     /// How traffic reaches the sidecar, or `None` if the pod is not meshed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capture: Option<MeshCapture>,
-    /// The sorted ports that a [`MeshCapture::Filtered`] pod leaves open.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub open: Vec<u16>,
     /// The sorted ports that bypass the sidecar in both directions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_ports: Vec<u16>,
@@ -81,12 +77,9 @@ impl PodMesh {
     /// Returns `true` if kernel rules send the pod's connections to `address` through its sidecar.
     pub fn redirects_to(&self, address: IpAddr) -> bool {
         let is_in = |networks: &[IpNetwork]| networks.iter().any(|network| network.contains(address));
-        match self.capture {
-            Some(MeshCapture::Transparent) => {
-                is_in(&self.redirected_networks()) && !is_in(&self.skip_networks)
-            }
-            capture => capture.is_some_and(MeshCapture::redirects),
-        }
+        self.capture == Some(MeshCapture::Transparent)
+            && is_in(&self.redirected_networks())
+            && !is_in(&self.skip_networks)
     }
 
     fn redirected_networks(&self) -> Vec<IpNetwork> {
@@ -108,12 +101,6 @@ pub fn desired_capture(spec: &SidecarPolicySpec) -> Option<MeshCapture> {
         CaptureMode::HostsFile => MeshCapture::HostsFile,
         CaptureMode::Redirect => MeshCapture::Transparent,
     })
-}
-
-/// Returns the capture that replaces `Transparent` for a sidecar image that may not support it.
-pub(super) fn older_capture(spec: &SidecarPolicySpec) -> Option<MeshCapture> {
-    let capture = if requires_redirect(spec) { MeshCapture::Filtered } else { MeshCapture::Redirect };
-    desired_capture(spec)?.redirects().then_some(capture)
 }
 
 /// Returns `true` if the policy's pods must reject plaintext, and therefore cannot fall back to the hosts file.

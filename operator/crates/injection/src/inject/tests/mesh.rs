@@ -289,55 +289,15 @@ fn records_containers_that_can_change_rules() {
 }
 
 #[test]
-fn older_image_keeps_older_capture() {
-    let pinned = |mode: &str, port: u16| {
-        let mesh = json!({"mode": mode, "open": [{"ports": [port]}, {"to": ["other"], "ports": [1]}]});
-        Cluster::new(json!({"capture": "Redirect", "mesh": mesh, "injection": {"image": "old:1"}}))
-    };
-    let (redirected, warnings) = pinned("Permissive", 9090).admit(&probed_pod());
-    assert!(matches!(&warnings[..], [warning] if warning.contains("too old")), "{warnings:?}");
-    assert!(
-        redirect_args(&redirected).ends_with("--all-tcp") && env(&redirected, "SIDECAR_PROBES").is_none()
-    );
-    let mut cluster = pinned("Strict", 9090);
-    let (filtered, _) = cluster.admit(&redirected);
-    assert!(redirect_args(&filtered).ends_with("--all-tcp --filter --open 9090"));
-    assert_eq!((env(&filtered, "SIDECAR_MESH"), declared_probes(&filtered).len()), (Some("Filtered"), 4));
-    assert!(cluster.is_outdated(&redirected) && !cluster.is_outdated(&filtered));
-    assert!(pinned("Strict", 9091).is_outdated(&filtered));
-
-    let unpinned = Cluster::new(strict());
-    assert!(unpinned.is_outdated(&filtered));
-    assert_eq!(unpinned.admit(&filtered).0, filtered);
-    assert_eq!(env(&unpinned.admit(&redirected).0, "SIDECAR_MESH"), Some("Transparent"));
-
-    // The operator's own image is current, even if its tag was reused.
-    cluster.settings.sidecar_image = "old:1".to_owned();
-    assert!(cluster.is_outdated(&filtered));
-    assert_eq!(env(&cluster.admit(&filtered).0, "SIDECAR_MESH"), Some("Transparent"));
-}
-
-#[test]
-fn only_image_known_to_be_current_gets_transparent_capture() {
-    for (own, image, declared, expected) in [
-        ("sidecar:2", "mirror:5000/sidecar:2", "", "Transparent"),
-        ("sidecar:2@sha256:aa", "mirror/sidecar@sha256:aa", "", "Transparent"),
-        ("sidecar:2", "own:7", "own:6, own:7", "Transparent"),
-        ("sidecar:2", "own:7", "own:*", "Transparent"),
-        ("sidecar:2", "own:70", "own:7", "Redirect"),
-        ("sidecar:2", "sidecar:2@sha256:bb", "", "Redirect"),
-        ("sidecar:0.1.0", "mirror/sidecar:0.1.0", "", "Redirect"),
-        ("a:5000/sidecar", "b:5000/sidecar", "", "Redirect"),
-    ] {
-        let mut cluster = Cluster::new(json!({"capture": "Redirect", "mesh": {}}));
-        cluster.settings.sidecar_image = own.to_owned();
-        cluster.policies.push(policy("pin", json!({"combine": true, "injection": {"image": image}})));
-        let (earlier, _) = cluster.admit(&web_pod());
-        Arc::make_mut(&mut cluster.policies[1]).metadata.annotations =
-            Some([("sidecar.io/current-images".to_owned(), declared.to_owned())].into());
-        let (pod, _) = cluster.admit(&web_pod());
-        assert_eq!(env(&pod, "SIDECAR_MESH"), Some(expected), "{image}");
-        assert!(declared.is_empty() || env(&earlier, "SIDECAR_MESH") == Some("Redirect"), "{image}");
+fn pod_with_unknown_capture_is_meshed_but_outdated() {
+    let cluster =
+        Cluster::new(json!({"capture": "Redirect", "mesh": {}, "injection": {"image": "pinned:1"}}));
+    let (current, _) = cluster.admit(&probed_pod());
+    assert_eq!((env(&current, "SIDECAR_MESH"), cluster.is_outdated(&current)), (Some("Transparent"), false));
+    for capture in ["Redirect", "Filtered"] {
+        let pod: Value = serde_json::from_str(&current.to_string().replace("Transparent", capture)).unwrap();
+        assert!(record(&pod).capture.is_some() && cluster.is_outdated(&pod), "{capture}");
+        assert_eq!(env(&cluster.admit(&pod).0, "SIDECAR_MESH"), Some("Transparent"), "{capture}");
     }
 }
 
@@ -366,9 +326,9 @@ fn node_agent_is_preferred_unless_pod_may_not_support_it() {
     let mut sandboxed = web_pod();
     sandboxed["spec"]["runtimeClassName"] = "kata".into();
     let mut pinned = strict();
-    pinned["injection"]["image"] = "example.com/sidecar:old".into();
+    pinned["injection"]["image"] = "example.com/sidecar:pinned".into();
     for (spec, pod, suits_agent) in
-        [(strict(), web_pod(), true), (strict(), sandboxed, false), (pinned, web_pod(), false)]
+        [(strict(), web_pod(), true), (strict(), sandboxed, false), (pinned, web_pod(), true)]
     {
         for is_restricted in [false, true] {
             let mut cluster = Cluster { is_restricted, ..Cluster::new(spec.clone()) };

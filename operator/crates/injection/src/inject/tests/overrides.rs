@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{
     super::template, NATIVE, NO_NATIVE_SIDECARS, decide, denial_message, inject_pod, pod, policy, settings,
 };
-use crate::inject::{InjectDecision, InjectSettings, PlatformInfo};
+use crate::inject::{InjectDecision, PlatformInfo};
 
 fn sidecar_container(annotations: &[(&str, &str)], spec: Value, platform: PlatformInfo) -> Value {
     let pod = inject_pod(&pod(annotations), &[policy("data", spec)], platform);
@@ -207,53 +207,16 @@ fn warns_about_job_in_container_mode() {
 }
 
 #[test]
-fn legacy_hash_without_post_start_stays_current() {
-    let current = |spec: Value| {
-        template::acceptable_template_hashes(
-            &policy("data", spec),
-            &BTreeMap::new(),
-            NO_NATIVE_SIDECARS,
-            &settings(),
-        )
-        .unwrap()
-    };
-    // The hash that the older release wrote for the policy `data`.
-    assert!(current(json!({})).contains(&"654822a39f4393da".to_owned()));
-    let other = sidecar_container(&[], json!({"injection": {"image": "other:1"}}), NO_NATIVE_SIDECARS);
-    assert_eq!(other["lifecycle"], Value::Null, "an older image has no such command");
-}
-
-#[test]
-fn legacy_hash_without_identity_stays_current() {
-    let current = |spec: Value| {
-        template::acceptable_template_hashes(&policy("data", spec), &BTreeMap::new(), NATIVE, &settings())
-            .unwrap()
-    };
-    // The hash that the older release wrote for the policy `data`.
-    assert!(current(json!({})).contains(&"8f083a17854123f6".to_owned()));
-    let new =
-        template::template_hash_for_policy(&policy("data", json!({})), &BTreeMap::new(), NATIVE, &settings())
-            .unwrap();
-    assert_eq!(current(json!({}))[0], new);
-    assert!(!current(json!({"injection": {"image": "other:1"}})).contains(&"8f083a17854123f6".to_owned()));
-    // Older pods lack the label and token that the store needs. New pods get both in advance.
-    assert_eq!(current(json!({"kv": {}})), [new]);
-}
-
-#[test]
-fn legacy_hash_with_bare_image_name_stays_current() {
-    let policy = policy("data", json!({}));
-    let bare = template::template_hash_for_policy(&policy, &BTreeMap::new(), NATIVE, &settings()).unwrap();
-    for (image, is_current) in [
-        ("localhost/sidecar:test", true),
-        ("localhost/sidecar:newer", false),
-        ("registry.example.com/sidecar:test", false),
-    ] {
-        let settings = InjectSettings::new(image, "sidecar-system");
-        let hashes =
-            template::acceptable_template_hashes(&policy, &BTreeMap::new(), NATIVE, &settings).unwrap();
-        assert_eq!(hashes.contains(&bare), is_current, "{image}");
-    }
+fn pinned_image_gets_post_start_hook_and_keeps_its_hash() {
+    let spec = json!({"injection": {"image": "other:1", "mode": "Container"}});
+    assert!(sidecar_container(&[], spec.clone(), NO_NATIVE_SIDECARS)["lifecycle"]["postStart"].is_object());
+    let hash = template::template_hash_for_policy(
+        &policy("data", spec),
+        &BTreeMap::new(),
+        NO_NATIVE_SIDECARS,
+        &settings(),
+    );
+    assert_eq!(hash.unwrap(), "e2aedf681a97e082", "running pods have recorded this hash");
 }
 
 #[test]

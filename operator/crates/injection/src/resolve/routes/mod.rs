@@ -23,7 +23,7 @@ use crds::{
 
 use self::{
     attached::{AttachedRoute, CapturedServicePort},
-    rules::{catch_all_rule, json_size, merge_backend_ref, simplify_grpc_method_matches, weighted_ref},
+    rules::{catch_all_rule, json_size, merge_backend_ref, weighted_ref},
     sites::SiteSetBuilder,
 };
 use super::{PolicyResolver, ResolveError};
@@ -312,7 +312,6 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
             }
             self.report_route(report, parents);
         }
-        simplify_grpc_method_matches(listener.routes);
         *listener.sites = sites.into_sites();
         any_accepted
     }

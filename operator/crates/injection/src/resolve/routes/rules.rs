@@ -1,6 +1,6 @@
 //! Helpers for building a listener's rules.
 
-use crds::config::{self, HttpRoute, PathMatch, PathMatchType, RouteMatch};
+use crds::config::{self, HttpRoute};
 use serde::Serialize;
 
 /// Adds a backend reference. The weights of references with the same site and filters are summed.
@@ -18,17 +18,6 @@ pub(super) fn catch_all_rule(name: String, backend_refs: Vec<config::BackendRef>
 
 pub(super) fn weighted_ref(name: String, weight: u32) -> config::BackendRef {
     config::BackendRef::for_site(name, weight)
-}
-
-/// Converts gRPC method matches to path matches unless some match on a service must outrank them. The rules
-/// then do not need a newer sidecar.
-pub(super) fn simplify_grpc_method_matches(rules: &mut [HttpRoute]) {
-    let is_for_service = |route_match: &RouteMatch| {
-        route_match.path.kind != PathMatchType::Exact && route_match.path != PathMatch::default()
-    };
-    if !rules.iter().flat_map(|rule| &rule.matches).any(is_for_service) {
-        rules.iter_mut().flat_map(|rule| &mut rule.matches).for_each(RouteMatch::convert_grpc_method_to_path);
-    }
 }
 
 /// Estimates how many bytes `parts` add to a configuration.

@@ -134,7 +134,7 @@ pub(super) fn describe_sampling(pods: &[&SurveyedPod]) -> Option<String> {
     let sampled = pods.iter().filter(|pod| pod.is_strict() && pod.is_sampled());
     Some(format!(
         "plaintext is only sampled in {}, so short or rejected connections can be missing: recreate the pods with \
-         capture: Redirect and a current image to count every call",
+         capture: Redirect to count every call",
         format_names(sampled.map(|pod| &pod.workload.name))?
     ))
 }

@@ -75,8 +75,7 @@ fn check_networks(survey: &MeshSurvey, namespace: &str, pods: &[&SurveyedPod]) -
     ))
 }
 
-/// Names the accounts that any namespace may call. That needs attention where an older operator's filter has
-/// been resetting such calls.
+/// Names the accounts that any namespace may call.
 fn check_unrestricted_accounts(pods: &[&SurveyedPod]) -> Option<Finding> {
     let unrestricted = pods.iter().filter(|pod| {
         pod.is_strict()
@@ -84,14 +83,10 @@ fn check_unrestricted_accounts(pods: &[&SurveyedPod]) -> Option<Finding> {
             && pod.access().is_some_and(|access| access.default == MeshDefault::Allow)
             && pod.allow_rules().next().is_none()
     });
-    let (severity, change) = match unrestricted.clone().any(|pod| pod.has_old_capture()) {
-        true => (Severity::Note, ", including those whose calls were reset before the upgrade"),
-        false => (Severity::Ok, ""),
-    };
     let text = format!(
-        "no rule names ServiceAccount {}, so meshed callers of every namespace are admitted{change}. To limit \
+        "no rule names ServiceAccount {}, so meshed callers of every namespace are admitted. To limit \
          them, set mesh.default to Deny and allow \"./*\"",
         format_names(unrestricted.map(|pod| pod.account_name()))?
     );
-    Some(Finding::new(severity, text))
+    Some(Finding::new(Severity::Ok, text))
 }

@@ -36,7 +36,6 @@ use crate::{
     check::references::find_exports,
     finding::{Finding, Severity},
     manifests::documents::Document,
-    output::format_names,
     prediction::{inputs::PredictionInputs, services::ServiceLookup},
 };
 
@@ -152,30 +151,21 @@ fn check_removal(policy: &SidecarPolicy, inputs: &PredictionInputs, pods: &[Chec
     if meshed.is_empty() {
         return None;
     }
-    let has_filter = |pod: &&CheckedPod| pod.mesh.capture == Some(MeshCapture::Filtered);
-    let filtered: Vec<&CheckedPod> = meshed.iter().copied().filter(has_filter).collect();
     let stays_strict =
         was_strict && meshed.iter().any(|pod| pod.mesh.capture == Some(MeshCapture::Transparent));
-    Some(if filtered.is_empty() && stays_strict {
+    Some(if stays_strict {
         let text = format!(
             "mesh is removed, but pod {} will stay in Strict mode and reject the calls of new pods: set mesh.mode \
              to Permissive first",
             name_pods(meshed)
         );
         Finding::error(text)
-    } else if filtered.is_empty() {
+    } else {
         let text = format!(
             "mesh is removed: pod {} will use it in Permissive mode, without rules, until restarted",
             name_pods(meshed)
         );
         Finding::note(text)
-    } else {
-        let text = format!(
-            "mesh is removed, but pod {} will keep its filter and reset the calls of new pods: set mesh.mode to \
-             Permissive and restart the pods first",
-            name_pods(&filtered)
-        );
-        Finding::error(text)
     })
 }
 
@@ -289,7 +279,6 @@ impl NamespaceCheck<'_> {
             calls::query_strict_pods(&mut survey, client, calls::TIME_LIMIT).await;
             let running = self.own_pods(&survey);
             findings.extend(calls::check_proposed_calls(&survey, namespace, &running));
-            findings.extend(check_old_filters(&running));
             let stored =
                 Api::<Ingress>::namespaced(client.clone(), namespace).list(&ListParams::default()).await;
             ingresses.extend(stored.into_iter().flatten());
@@ -359,19 +348,4 @@ fn assume_recreated(pod: &mut SurveyedPod, annotations: &Labels, policies: &[Arc
     pod.ips.clear();
     pod.policy_name = Some(name);
     pod.policy = Some(policy);
-}
-
-/// Reports the pods with an older capture whose filter does not match the proposed `mode` and `open`.
-fn check_old_filters(pods: &[&SurveyedPod]) -> Option<Finding> {
-    let outdated = pods.iter().filter(|pod| {
-        let open = pod.access().map(|access| access.open_ports(pod.namespace(), pod.account_name()));
-        let filter = (pod.mesh.capture == Some(MeshCapture::Filtered)).then_some(&pod.mesh.open);
-        pod.has_old_capture() && filter != open.as_ref().filter(|_| pod.is_strict())
-    });
-    let text = format!(
-        "the pods of {} have the capture for older sidecars, so mesh.mode and mesh.open apply to plaintext callers \
-         only after a restart",
-        format_names(outdated.map(|pod| &pod.workload.name))?
-    );
-    Some(Finding::note(text))
 }

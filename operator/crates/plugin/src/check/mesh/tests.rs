@@ -57,7 +57,7 @@ async fn network_policies_are_judged_by_rule_and_peer() {
     let blocks = "lock blocks port 15472 in the ingress of deploy/web (rule 1, all pods of namespace pay)";
     for (capture, mode, spec, expected) in [
         ("HostsFile", "Strict", &blocking, Some(blocks)),
-        ("Filtered", "Permissive", &blocking, Some("fail between running pods")),
+        ("HostsFile", "Permissive", &blocking, Some("fail between running pods")),
         ("Transparent", "Strict", &blocking, None),
         ("Transparent", "Permissive", &opening, Some("admits port 15472")),
         ("Transparent", "Strict", &opening, None),
@@ -151,7 +151,7 @@ fn unapplied_request_rules_are_not_confirmed() {
 
 #[test]
 fn says_where_rejections_are_unknown() {
-    for (capture, is_sampled) in [("Transparent", false), ("Filtered", true)] {
+    for (capture, is_sampled) in [("Transparent", false), ("HostsFile", true)] {
         let survey = survey(capture, &json!({"mode": "Strict"}), &[]);
         assert_eq!(calls::describe_sampling(&[&survey.pods[0]]).is_some(), is_sampled);
     }
@@ -191,8 +191,8 @@ fn exposed_service_needs_plaintext_rule() {
 fn reports_gaps_in_coverage() {
     let check = |survey: &MeshSurvey| check_coverage(survey, "shop", &[&survey.pods[0]]);
     assert_findings(&check(&survey("HostsFile", &json!({}), &[])), &["the pod's own address"]);
-    let upgraded = survey("Filtered", &json!({"mode": "Strict"}), &[]);
-    assert_findings(&check(&upgraded), &["the pod's own address", "note  no rule names ServiceAccount web"]);
+    let unrestricted = survey("Transparent", &json!({"mode": "Strict"}), &[]);
+    assert_findings(&check(&unrestricted), &["no rule names ServiceAccount web"]);
     let mut survey = survey("Transparent", &json!({"mode": "Strict", "default": "Deny"}), &[]);
     add_service(
         &mut survey,

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, runtime::watcher};
 use tokio::sync::mpsc;
 
-use super::{ConfigDocument, ConfigOrigin, ConfigUpdate, newest_supported_key};
+use super::{ConfigDocument, ConfigOrigin, ConfigUpdate};
 use crate::kubernetes::{Cluster, WatchUpdate, watch_objects as follow_objects};
 
 /// Sends the initial ConfigMap and every change to `updates`, until the receiver is dropped. Errors are
@@ -68,7 +68,7 @@ struct ConfigMapContent {
 
 fn extract_content(object: ConfigMap) -> ConfigMapContent {
     let mut data = object.data.unwrap_or_default();
-    let key = newest_supported_key(data.keys().map(String::as_str)).map(str::to_owned);
+    let key = crds::names::newest_config_key(data.keys().map(String::as_str)).map(str::to_owned);
     ConfigMapContent {
         configuration: key
             .and_then(|key| data.remove_entry(&key))

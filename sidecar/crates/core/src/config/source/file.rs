@@ -12,7 +12,7 @@ use std::{
 use sidecar_base::watched_file::{FileMonitor, StableReader, read_limited, run_poll};
 use tokio::sync::mpsc;
 
-use super::{ConfigDocument, ConfigOrigin, ConfigUpdate, newest_supported_key};
+use super::{ConfigDocument, ConfigOrigin, ConfigUpdate};
 use crate::config::MAX_CONFIG_BYTES;
 
 /// Sends the initial content and every change to `updates`, until the receiver is dropped.
@@ -58,10 +58,11 @@ pub fn read(path: &Path) -> ConfigUpdate {
             }
             Err(error) => missing(format!("{}: {error}", file.display())),
         },
-        Ok(None) => {
-            let key = crds::names::config_key(crds::config::BASE_CONFIG_VERSION);
-            missing(format!("{} in {}, which is the policy's ConfigMap", key, path.display()))
-        }
+        Ok(None) => missing(format!(
+            "{} in {}, which is the policy's ConfigMap",
+            crds::names::CONFIG_KEY,
+            path.display()
+        )),
         Err(error) => missing(format!("{}: {error}", path.display())),
     }
 }
@@ -74,7 +75,7 @@ fn find_config_file(path: &Path) -> io::Result<Option<PathBuf>> {
     for entry in fs::read_dir(path)? {
         names.extend(entry?.file_name().into_string().ok());
     }
-    Ok(newest_supported_key(names.iter().map(String::as_str)).map(|name| path.join(name)))
+    Ok(crds::names::newest_config_key(names.iter().map(String::as_str)).map(|name| path.join(name)))
 }
 
 #[cfg(test)]

@@ -60,29 +60,3 @@ impl ConfigDocument {
         crds::admin::config_fingerprint(&self.bytes)
     }
 }
-
-/// Returns the key with the highest configuration version that this release supports.
-pub(crate) fn newest_supported_key<'a>(keys: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    keys.into_iter()
-        .filter_map(|key| Some((crds::names::config_version(key)?, key)))
-        .filter(|(version, _)| *version <= crds::config::NEWEST_CONFIG_VERSION)
-        .max()
-        .map(|(_, key)| key)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn picks_newest_supported_version() {
-        for (keys, newest) in [
-            (vec!["sidecar.v1.yaml", "sidecar.v8.yaml", "sidecar.v9.yaml"], Some("sidecar.v8.yaml")),
-            (vec!["sidecar.v0.yaml", "sidecar.v1.yaml"], Some("sidecar.v1.yaml")),
-            (vec!["sidecar.v9.yaml", "other.yaml", "..data"], None),
-            (vec![], None),
-        ] {
-            assert_eq!(newest_supported_key(keys), newest);
-        }
-    }
-}

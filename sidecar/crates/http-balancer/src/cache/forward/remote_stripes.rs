@@ -22,7 +22,7 @@ use crate::{
     stream::BufferedStream,
     upstream::{
         Attempt, AttemptError, ForwardError, SlowResponseAction, Upstream, UpstreamExchange, UpstreamRequest,
-        read::{Handover, NextStripes, OpenResponse, ResumePlan, Transfer, has_amz_encoding},
+        read::{Handover, NextStripes, OpenResponse, ResumePlan, Transfer},
     },
 };
 
@@ -94,8 +94,7 @@ impl GroupRead {
             Ok(()) if signature.is_some() && REJECTED_SIGNATURE_STATUSES.contains(&response.status) => {
                 Ok(None)
             }
-            // An older member may have stored an encoded range as the whole object.
-            Ok(()) if response.fields.get(GROUP_HEADER).is_none() && !has_amz_encoding(response) => Ok(Some(
+            Ok(()) if response.fields.get(GROUP_HEADER).is_none() => Ok(Some(
                 UpstreamExchange::from_remote_cache(stream, MemberResponse::new(&self.client, member)),
             )),
             Err(AttemptError::ClientDisconnected) => Err(ForwardError::ClientDisconnected),

@@ -4,7 +4,7 @@
 //! `OPTIONS /KEY` with an optional
 //! `Range` is a [`Lookup`], which carries no credentials. A response with that header is a [`Reply`]. It
 //! names the member's disk in [`DISK_HEADER`], unless the disk ends with its pod. A member ignores headers that it does
-//! not know, so older ones never claim to have a [complete](Reply::Held) range or to [vouch](Reply::Authorized).
+//! not know.
 
 use std::io;
 

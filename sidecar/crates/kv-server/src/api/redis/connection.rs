@@ -164,8 +164,7 @@ impl Connection<'_> {
                 local.replicate(wait, &mut WaitProgress::default()).await;
             }
         };
-        if timeout(MAX_ACK_DELAY, replicated).await.is_err() && self.api.log_limiter.should_log("unconfirmed")
-        {
+        if timeout(MAX_ACK_DELAY, replicated).await.is_err() && self.api.log_throttle.should_log() {
             tracing::warn!(
                 "acknowledged a Redis write that a peer has not confirmed within 1 s; check `sidecar kv status`"
             );

@@ -11,6 +11,7 @@ mod receive;
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
+    hash::RandomState,
     io,
     net::SocketAddr,
     os::fd::AsFd,
@@ -20,6 +21,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use lru::LruCache;
 use sidecar_core::{
     balance::{Backend, BackendPicker, PickHint, PickResult, stable_hash},
     telemetry::log_buffer::AccessLogBuffer,
@@ -27,6 +29,7 @@ use sidecar_core::{
 use sidecar_net::{
     FdQuota, HopChain,
     datagrams::{BATCH_SIZE, RecvBatch, SendTarget},
+    limits::LogThrottle,
     memory::{self, GUARANTEED_CONCURRENCY, IDLE_PERIOD, MemoryLevel},
 };
 use tokio::{
@@ -47,7 +50,6 @@ use super::{
     settings::SessionSettings,
     sockets,
     spare_buffers::SpareBuffers,
-    table::LruTable,
 };
 use crate::access::{ConnectionLogger, LogRecord, RecordKind};
 
@@ -61,7 +63,7 @@ const MAX_ATTEMPTS: usize = 3;
 const MAX_BATCHES_READ_BEFORE_CLOSE: usize = 64;
 
 /// Minimum interval between warnings about socket exhaustion.
-const SOCKET_EXHAUSTION_WARNING_INTERVAL: Duration = Duration::from_secs(10);
+const SOCKET_EXHAUSTION_WARNING_INTERVAL_SECS: u64 = 10;
 
 /// Capacity of each worker's [`MisroutedDatagram`] channel.
 pub(super) const MISROUTED_DATAGRAM_QUEUE_CAPACITY: usize = 256;
@@ -124,7 +126,8 @@ pub(super) struct UdpWorker {
     counters: Arc<WorkerCounters>,
     session_limit: Arc<SessionLimit>,
     fd_budget: FdQuota,
-    sessions: RefCell<LruTable<SessionKey, Session>>,
+    /// Ordered by [`Session::last_used`]. The hash is randomized, because clients choose their source addresses.
+    sessions: RefCell<LruCache<SessionKey, Session, RandomState>>,
     /// Sessions that are waiting for a backend response, with the time at which to check each. A session
     /// appears at most once.
     response_deadlines: RefCell<VecDeque<(Instant, Weak<Upstream>)>>,
@@ -136,7 +139,7 @@ pub(super) struct UdpWorker {
     wakeup: Notify,
     /// Whether a session was already evicted during this batch because of socket exhaustion.
     has_evicted_session_in_this_batch: Cell<bool>,
-    last_warning: Cell<Option<Instant>>,
+    log_throttle: LogThrottle<SOCKET_EXHAUSTION_WARNING_INTERVAL_SECS>,
 }
 
 /// A datagram that reached a worker other than the one that owns the client's session. This only happens
@@ -174,14 +177,14 @@ impl UdpWorker {
             counters: input.counters,
             session_limit: Arc::clone(&input.session_limit),
             fd_budget: input.fd_budget.for_worker(),
-            sessions: RefCell::default(),
+            sessions: RefCell::new(LruCache::unbounded_with_hasher(RandomState::new())),
             response_deadlines: RefCell::default(),
             spare_buffers: RefCell::default(),
             phase: Cell::new(ListenerPhase::Serving),
             rng: RefCell::new(fastrand::Rng::new()),
             wakeup: Notify::new(),
             has_evicted_session_in_this_batch: Cell::new(false),
-            last_warning: Cell::new(None),
+            log_throttle: LogThrottle::default(),
         });
         let listening = worker.spawn_receiver(socket);
         worker.listening_socket_receiver.replace(Some(listening));
@@ -249,16 +252,21 @@ impl UdpWorker {
 
     /// Returns when the next session will expire if it stays idle.
     fn next_expiry(&self) -> Option<Instant> {
-        let (_, last_used) = self.sessions.borrow().least_recent()?;
-        last_used.checked_add(self.idle_timeout())
+        self.oldest_last_use()?.checked_add(self.idle_timeout())
+    }
+
+    /// Returns when the least recently used session was last used.
+    fn oldest_last_use(&self) -> Option<Instant> {
+        self.sessions.borrow().peek_lru().map(|(_, session)| session.last_used)
     }
 
     fn expire_idle_sessions(&self, now: Instant) {
-        let timeout = self.idle_timeout();
-        let least_recent = || self.sessions.borrow().least_recent();
-        while least_recent().is_some_and(|(_, last_used)| now.saturating_duration_since(last_used) >= timeout)
-        {
+        while self.next_expiry().is_some_and(|expiry| expiry <= now) {
             self.remove_lru_session(None);
+        }
+        if self.sessions.borrow().is_empty() {
+            // Release the memory allocated during a traffic spike.
+            self.sessions.replace(LruCache::unbounded_with_hasher(RandomState::new()));
         }
         self.publish_session_activity(None);
     }
@@ -266,13 +274,9 @@ impl UdpWorker {
     /// Removes and logs the least recently used session, if any. It counts against the limit until the
     /// returned value is dropped.
     fn remove_lru_session(&self, cause: Option<&str>) -> Option<Session> {
-        let mut sessions = self.sessions.borrow_mut();
-        let removed = sessions.least_recent().and_then(|(index, _)| sessions.remove(index));
-        drop(sessions);
-        if let Some(session) = &removed {
-            self.log_session(&session.upstream, cause);
-        }
-        removed
+        let (_, session) = self.sessions.borrow_mut().pop_lru()?;
+        self.log_session(&session.upstream, cause);
+        Some(session)
     }
 
     /// Writes the access log entry for a closed session, subject to sampling.
@@ -321,8 +325,7 @@ impl UdpWorker {
     }
 
     fn publish_session_activity(&self, last_active: Option<Instant>) {
-        let idle_since = self.sessions.borrow().least_recent().map(|(_, last_used)| last_used);
-        self.session_limit.publish_worker_activity(self.worker_index, idle_since, last_active);
+        self.session_limit.publish_worker_activity(self.worker_index, self.oldest_last_use(), last_active);
     }
 
     /// Evicts the least recently used session. Returns `false` if there is none.
@@ -449,7 +452,7 @@ impl UdpWorker {
     /// necessary.
     fn upstream_for(self: &Rc<Self>, client: SessionKey, now: Instant) -> Result<Rc<Upstream>, DropCause> {
         let mut sessions = self.sessions.borrow_mut();
-        let Some(index) = sessions.find(&client) else {
+        let Some(session) = sessions.get_mut(&client) else {
             drop(sessions);
             return if self.is_draining() {
                 Err(DropCause::Draining)
@@ -457,14 +460,12 @@ impl UdpWorker {
                 self.open_session(client, now)
             };
         };
-        sessions.touch(index, now);
-        let Some(session) = sessions.get_mut(index) else { return Err(DropCause::SessionLimitReached) };
+        session.last_used = now;
         if !session.upstream.has_failed() && self.can_keep_backend(&session.upstream) {
             return Ok(Rc::clone(&session.upstream));
         }
         match self.connect_upstream(client, Some(&session.upstream)) {
             Ok(Some(upstream)) => {
-                upstream.session_table_index.set(index);
                 session.response_task = self.spawn_response_task(&upstream);
                 session.upstream = Rc::clone(&upstream);
                 Ok(upstream)
@@ -474,7 +475,7 @@ impl UdpWorker {
                 Ok(Rc::clone(&session.upstream))
             }
             Err(cause) => {
-                let session = sessions.remove(index);
+                let session = sessions.pop(&client);
                 drop(sessions);
                 if let Some(session) = session {
                     self.log_session(&session.upstream, Some(cause.name()));
@@ -533,6 +534,7 @@ impl UdpWorker {
         let responses = self.spawn_response_task(&upstream);
         let session = Session {
             upstream: Rc::clone(&upstream),
+            last_used: now,
             response_task: responses,
             request_receiver: None,
             _slot: slot,
@@ -542,7 +544,7 @@ impl UdpWorker {
         if sessions.is_empty() {
             self.wakeup.notify_one();
         }
-        upstream.session_table_index.set(sessions.insert(client, session, now));
+        sessions.put(client, session);
         Ok(upstream)
     }
 
@@ -622,9 +624,7 @@ impl UdpWorker {
     }
 
     fn report_socket_exhaustion(&self, error: &str) -> DropCause {
-        let now = Instant::now();
-        if self.last_warning.get().is_none_or(|last| now - last >= SOCKET_EXHAUSTION_WARNING_INTERVAL) {
-            self.last_warning.set(Some(now));
+        if self.log_throttle.should_log() {
             tracing::warn!(listener = %self.listener_name, error, "failed to open a socket for a new session; dropping its datagrams");
         }
         DropCause::NoSocket
@@ -689,7 +689,9 @@ impl UdpWorker {
         // Update the session's last-use time before sending. Otherwise the client could react with a datagram
         // that another worker timestamps earlier than this response.
         let now = Instant::now();
-        self.sessions.borrow_mut().touch(upstream.session_table_index.get(), now);
+        if let Some(session) = self.sessions.borrow_mut().get_mut(&upstream.client) {
+            session.last_used = now;
+        }
         self.publish_session_activity(Some(now));
         let to = SendTarget { address: Some(upstream.client.address), source: upstream.client.local_ip };
         let socket = upstream.client_socket.borrow();
@@ -718,7 +720,7 @@ impl UdpWorker {
     }
 
     fn forward_misrouted(self: &Rc<Self>, datagram: &MisroutedDatagram) {
-        let has_session = self.sessions.borrow().find(&datagram.client).is_some();
+        let has_session = self.sessions.borrow().contains(&datagram.client);
         if has_session {
             self.forward(
                 datagram.client,
@@ -770,16 +772,17 @@ impl UdpWorker {
     /// Gives each session a socket connected to its client. Closes the session if that fails.
     fn open_per_client_sockets(self: &Rc<Self>) {
         let mut sessions = self.sessions.borrow_mut();
-        for index in sessions.indexes() {
-            let Some(session) = sessions.get_mut(index) else { continue };
-            match self.open_per_client_socket(session.upstream.client) {
+        let clients: Vec<SessionKey> = sessions.iter().map(|(client, _)| *client).collect();
+        for client in clients {
+            let Some(session) = sessions.peek_mut(&client) else { continue };
+            match self.open_per_client_socket(client) {
                 Ok(receiver) => {
                     session.upstream.client_socket.replace(Rc::clone(&receiver.socket));
                     session.request_receiver = Some(receiver);
                 }
                 Err(error) => {
                     tracing::debug!(listener = %self.listener_name, %error, "failed to open a client socket; closing the session");
-                    if let Some(session) = sessions.remove(index) {
+                    if let Some(session) = sessions.pop(&client) {
                         self.log_session(&session.upstream, Some("CutOff"));
                     }
                 }

@@ -228,19 +228,11 @@ impl Janitor {
         Ok(listed)
     }
 
-    /// Deletes data that earlier releases stored in an older format. Does nothing until the cleanup schedule
-    /// of those releases is an hour overdue, which shows that none of their sidecars is still running.
+    /// Deletes the data in format v1, which is never read.
     async fn delete_legacy_data(&self, bucket: &Bucket) -> Result<(), StoreError> {
-        let schedule = format!("{}-janitor/{CLEANUP_SCHEDULE_OBJECT_NAME}", bucket.legacy_prefix);
         loop {
             let objects = bucket.list(&bucket.legacy_prefix, None).await?.objects;
             if objects.is_empty() {
-                return Ok(());
-            }
-            let schedule = bucket.get_small_object(&schedule, MAX_SCHEDULE_BYTES).await?;
-            let schedule: CleanupSchedule =
-                schedule.and_then(|(json, _)| serde_json::from_slice(&json).ok()).unwrap_or_default();
-            if schedule.next + MAX_CLEANUP_INTERVAL_SECS > now() {
                 return Ok(());
             }
             let names = objects.into_iter().map(|object| object.name).collect();

@@ -243,23 +243,16 @@ async fn evicted_pieces_remain_for_active_readers() {
 }
 
 #[tokio::test]
-async fn deletes_legacy_data_once_unused() {
+async fn deletes_data_in_format_v1() {
     let s3 = MockS3::start().await;
     let janitor = janitor(&s3, 1000 * OBJECT_SIZE);
     let legacy_prefix = janitor.0.bucket().legacy_prefix.clone();
     let response = format!("{legacy_prefix}/{}", key(1));
     let schedule = format!("{legacy_prefix}-janitor/turn");
     s3.state().put(&response, vec![0; 10].into(), 0);
-    for (next, stays) in [(now(), true), (now() - 2 * HOUR, false)] {
-        s3.state().put(
-            &schedule,
-            encode_schedule(&CleanupSchedule { next, ..CleanupSchedule::default() }).into(),
-            0,
-        );
-        s3.state().objects.remove(&janitor.0.bucket().metadata_path(CLEANUP_SCHEDULE_OBJECT_NAME));
-        janitor.clean_if_due(false).await.unwrap();
-        assert_eq!(s3.state().objects.contains_key(&response), stays);
-    }
+    s3.state().put(&schedule, vec![0; 10].into(), 0);
+    janitor.clean_if_due(false).await.unwrap();
+    assert!(!s3.state().objects.contains_key(&response));
     assert!(!s3.state().objects.contains_key(&schedule));
 }
 

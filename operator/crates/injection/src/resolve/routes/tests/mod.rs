@@ -169,18 +169,14 @@ fn backend_filters_stay_with_their_backend() {
 }
 
 #[test]
-fn grpc_method_match_needs_new_sidecar_only_next_to_service_match() {
+fn grpc_method_without_service_stays_a_method_match() {
     let index = index();
-    for (other, expected) in [("{service: a.B}", Some("Get")), ("{service: a.B, method: Put}", None)] {
-        let rule = |method| {
-            format!("{{matches: [{{method: {method}}}], backendRefs: [{{name: next, port: 7070}}]}}")
-        };
-        let spec = format!("{{{WEB_PARENT_REFS}, rules: [{}, {}]}}", rule("{method: Get}"), rule(other));
-        testing::add_route::<true>(&index, "shop", "r", &spec);
-        let config = resolve_default(&index).config;
-        assert_eq!(config.http[0].routes[0].matches[0].grpc_method.as_deref(), expected);
-        assert_eq!(config.required_version() == 5, expected.is_some());
-    }
+    let rule = "{matches: [{method: {method: Get}}], backendRefs: [{name: next, port: 7070}]}";
+    testing::add_route::<true>(&index, "shop", "r", &format!("{{{WEB_PARENT_REFS}, rules: [{rule}]}}"));
+    assert_eq!(
+        resolve_default(&index).config.http[0].routes[0].matches[0].grpc_method.as_deref(),
+        Some("Get")
+    );
 }
 
 #[test]

@@ -131,7 +131,7 @@ impl SideCheck<'_> {
         match self.side {
             Side::Ingress => {
                 rule.lists_port_besides(&[ADMIN_PORT, CACHE_GROUP_PORT, KV_PEERS_PORT])
-                    && (lacks_same_port(self.pod) || peers.into_iter().any(SurveyedPod::has_old_capture))
+                    && lacks_same_port(self.pod)
             }
             Side::Egress => {
                 rule.lists_port_besides(&[
@@ -141,7 +141,6 @@ impl SideCheck<'_> {
                     DNS_PORT,
                     self.issuer.port(),
                 ]) && (lacks_same_port(self.pod) && peers.is_empty()
-                    || self.pod.has_old_capture()
                     || peers.into_iter().any(lacks_same_port))
             }
         }

@@ -1,3 +1,0 @@
-module sidecar.io/s3-reads
-
-go 1.26.0

@@ -1,0 +1,1 @@
+../../testkit/harness/harness.py

@@ -1,3 +1,0 @@
-module sidecar.io/tests/cookie_client
-
-go 1.26.0
