@@ -1,6 +1,11 @@
 //! Opens the connections for the sidecar's own requests, directly or through a forward proxy.
 
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use crds::units::Address;
 use tokio::{
@@ -59,18 +64,30 @@ impl RemoteServer<'_> {
         tls.handshake(into_socket(stream)?, self.alpn, false).await
     }
 
+    /// Connects to the first address that also completes the TLS handshake.
     async fn connect_directly(&self, limit: Duration) -> io::Result<Stream> {
         let deadline = Instant::now() + limit;
         let timed_out = |message: String| io::Error::new(io::ErrorKind::TimedOut, message);
         let addresses = timeout_at(deadline, self.resolve()).await;
         let addresses =
             addresses.map_err(|_| timed_out(format!("DNS lookup for {} timed out", self.host)))??;
-        let attempts = addresses.into_iter().map(|address| self.connect_to(address, deadline)).collect();
-        let stream = first_to_connect(attempts).await?;
-        let Some(tls) = self.tls else { return Ok(stream) };
-        timeout_at(deadline, tls.handshake(into_socket(stream)?, self.alpn, false)).await.map_err(|_| {
-            timed_out(format!("TLS: the handshake did not complete within {} ms", limit.as_millis()))
-        })?
+        // An address that answered says more about the fault than one that cannot be reached.
+        let handshake_error = OnceLock::new();
+        let attempts = addresses.into_iter().map(|address| {
+            let handshake_error = &handshake_error;
+            async move {
+                let stream = self.connect_to(address, deadline).await?;
+                let Some(tls) = self.tls else { return Ok(stream) };
+                let handshake = timeout_at(deadline, tls.handshake(into_socket(stream)?, self.alpn, false));
+                let result = handshake.await.unwrap_or_else(|_| {
+                    let millis = limit.as_millis();
+                    Err(timed_out(format!("TLS: the handshake did not complete within {millis} ms")))
+                });
+                result.map_err(|error| handshake_error.get_or_init(|| error).kind().into())
+            }
+        });
+        let result = first_to_connect(attempts.collect()).await;
+        result.map_err(|error| handshake_error.into_inner().unwrap_or(error))
     }
 
     async fn resolve(&self) -> io::Result<Vec<IpAddr>> {

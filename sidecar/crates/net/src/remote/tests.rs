@@ -97,9 +97,9 @@ async fn failed_request_closes_its_connection() {
     }
 }
 
-#[tokio::test]
-async fn tls_is_tunneled_through_proxy() {
-    let certified = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap();
+/// Returns a server for `name`, and the settings of a client that trusts it.
+fn tls_pair(name: &str) -> (TlsAcceptor, TlsPeer) {
+    let certified = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
     let config = ServerConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()
@@ -107,19 +107,56 @@ async fn tls_is_tunneled_through_proxy() {
         .with_no_client_auth()
         .with_single_cert(vec![certified.cert.der().clone()], key)
         .unwrap();
+    let client = TlsClient::from_ca_bundle(Some(certified.cert.pem().as_bytes()), false).unwrap();
+    (TlsAcceptor::from(Arc::new(config)), TlsPeer::for_host(Arc::new(client), name))
+}
+
+#[tokio::test]
+async fn tls_is_tunneled_through_proxy() {
+    let (acceptor, tls) = tls_pair("a.test");
     let (listener, address) = listen().await;
     tokio::spawn(async move {
         let socket = respond(&listener, "HTTP/1.1 200 OK\r\n\r\n").await;
-        let mut stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await.unwrap();
+        let mut stream = acceptor.accept(socket).await.unwrap();
         stream.write_u8(7).await.unwrap();
         stream.shutdown().await.unwrap();
     });
-    let client = TlsClient::from_ca_bundle(Some(certified.cert.pem().as_bytes()), false).unwrap();
-    let tls = TlsPeer::for_host(Arc::new(client), "a.test");
     let dns = FixedDns(Err(LookupError::NoSuchName));
     let server =
         RemoteServer { host: "a.test", port: 443, tls: Some(&tls), alpn: &[], dns: &dns, uses_mesh: true };
     let proxy = Proxy::parse(&address.to_string()).unwrap();
     let mut stream = server.connect(Some(&proxy), Duration::from_secs(20)).await.unwrap();
     assert_eq!(stream.read_u8().await.unwrap(), 7);
+}
+
+#[tokio::test]
+async fn failed_handshake_tries_next_address() {
+    let (acceptor, tls) = tls_pair("a.test");
+    let (untrusted, _) = tls_pair("b.test");
+    let (listener, working) = listen().await;
+    let [wrong_certificate, silent, closed] = [2, 3, 4].map(|last| IpAddr::from([127, 0, 0, last]));
+    let port = working.port();
+    let wrong_listener = TcpListener::bind((wrong_certificate, port)).await.unwrap();
+    let _silent_listener = TcpListener::bind((silent, port)).await.unwrap();
+    for (listener, acceptor) in [(listener, acceptor), (wrong_listener, untrusted)] {
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                if let Ok(mut stream) = acceptor.accept(socket).await {
+                    stream.write_u8(7).await.unwrap();
+                    stream.shutdown().await.unwrap();
+                }
+            }
+        });
+    }
+    let connect = async |addresses: [IpAddr; 2]| {
+        let dns = FixedDns(Ok(addresses.to_vec()));
+        let server =
+            RemoteServer { host: "a.test", port, tls: Some(&tls), alpn: &[], dns: &dns, uses_mesh: true };
+        server.connect(None, Duration::from_secs(20)).await
+    };
+    for first in [wrong_certificate, silent] {
+        assert_eq!(connect([first, working.ip()]).await.unwrap().read_u8().await.unwrap(), 7, "{first}");
+    }
+    let error = connect([wrong_certificate, closed]).await.unwrap_err();
+    assert!(error.to_string().contains("certificate"), "{error}");
 }
