@@ -61,7 +61,8 @@ pub struct AuthenticationSettings<K, P, J, O, E> {
     pub client_certificates: bool,
 
     /// Authorization rules. To be allowed, an authenticated client must match at least one rule. Defaults to
-    /// all authenticated clients.
+    /// all authenticated clients. Required with an issuer where anyone can register, such as Google or GitHub
+    /// Actions; `[{names: ["*"]}]` allows all of its accounts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_ALLOW_RULES), extend("x-kubernetes-list-type" = "atomic"))]
     pub allow: Vec<AllowRule>,

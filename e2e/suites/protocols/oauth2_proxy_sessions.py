@@ -177,13 +177,14 @@ class Settings(LoginTest):
         self.wait_for_log(port, "id-ada")
         self.assertNotIn("no live backend", self.log(port))
 
-    def test_invalid_store_settings_fall_back_to_cookies(self) -> None:
+    def test_invalid_store_settings_prevent_startup(self) -> None:
         (self.directory / "list").write_text(f'redis_password = ["{PASSWORD}", "b"]')
         sentinel = f"{REDIS} --redis-use-sentinel --redis-sentinel-connection-urls=redis://127.0.0.1:$FREE_PORT"
         for flags, message in [
             ("--config=$DIR/list", "redis_password supports only one value"),
-            ("--session-store-type=memory", "--session-store-type memory: "),
-            ("--redis-use-cluster=maybe", "--redis-use-cluster maybe: "),
+            ("--session-store-type=memory", "'memory' for '--session-store-type"),
+            ("--redis-use-cluster=maybe", "'maybe' for '--redis-use-cluster"),
+            (f"--redis-password={PASSWORD}", "--session-store-type: required"),
             (f'--redis-cluster-connection-urls="{PASSWORD}', "--redis-cluster-connection-urls: "),
             (REDIS, "--redis-connection-url: required"),
             (
@@ -194,11 +195,12 @@ class Settings(LoginTest):
             (f"{sentinel} --redis-sentinel-master-name=a --redis-use-cluster", "--redis-use-cluster: "),
             (f"{sentinel} --redis-sentinel-master-name=a --redis-ca-path=$DIR/none", "--redis-ca-path: "),
         ]:
-            port = self.ports[-1]
-            with self.subTest(flags), self.running(port, flags):
-                self.assertEqual(status(self.log_in(port), "/ready"), 200)
-                self.wait_for_log(port, message)
-                self.assertNotIn(PASSWORD, self.log(port))
+            with self.subTest(flags):
+                with self.assertRaises(AssertionError) as refusal:
+                    self.enterContext(self.running(self.ports[-1], flags))
+                _, _, output = str(refusal.exception).partition(" exited: ")
+                self.assertIn(message, output)
+                self.assertNotIn(PASSWORD, output)
 
 
 class Cookies(LoginTest):

@@ -9,8 +9,8 @@ use super::inline_config;
 use crate::runtime;
 
 /// Serves until a signal arrives.
-pub(super) fn execute(mut arguments: LoginArgs) -> anyhow::Result<()> {
-    let setup = LoginSetup::new(&mut arguments)?;
+pub(super) fn execute(arguments: LoginArgs) -> anyhow::Result<()> {
+    let setup = LoginSetup::new(&arguments)?;
     let document = inline_config::to_validated_document(&setup.config, setup.admin_address, |problem| {
         setup.describe_problem_with_flag_name(&arguments, problem)
     })?;
@@ -59,6 +59,12 @@ mod tests {
                 "--cookie-expire, --cookie-refresh: ",
             ),
             ("--client-secret=b", "--client-secret=b --api-route=(", "--api-route: "),
+            ("--client-id=a", "--client-id=a --session-store-type=redis", "--redis-connection-url: required"),
+            (
+                "--client-id=a",
+                "--client-id=a --session-store-type=redis --redis-connection-url=http://a",
+                "--redis-connection-url: a Redis URL is invalid",
+            ),
         ] {
             let flags = REQUIRED_FLAGS.replace(original, replacement);
             let program =
@@ -66,6 +72,18 @@ mod tests {
                     .unwrap();
             let error = execute(program.login).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn email_domain_suffices_for_open_issuer() {
+        for domain in ["*", "example.com"] {
+            let flags =
+                REQUIRED_FLAGS.replace("login.example.com", "accounts.google.com").replace('*', domain);
+            let flags = ["login"].into_iter().chain(flags.split_whitespace());
+            let setup = LoginSetup::new(&Oauth2ProxyCommand::try_parse_from(flags).unwrap().login).unwrap();
+            inline_config::to_validated_document(&setup.config, setup.admin_address, ToString::to_string)
+                .unwrap();
         }
     }
 }

@@ -20,6 +20,7 @@ mod listeners;
 mod mesh;
 mod middleware;
 mod nesting;
+mod open_issuers;
 mod problem;
 mod rejected;
 mod route_rules;
@@ -44,6 +45,7 @@ pub use kv::{KV_PEERS_DISPLAY_NAME, KV_REDIS_DISPLAY_NAME, KV_STORE_DISPLAY_NAME
 pub use l4::DEFAULT_ROUTE_NAME;
 pub use lines::LineIndex;
 pub use nesting::{NestingError, check_nesting};
+pub use open_issuers::find_missing_allow;
 pub use problem::Problem;
 pub use rejected::InvalidConfig;
 pub use validator::{MAX_CONFIG_BYTES, ValidatedConfig, Validator};

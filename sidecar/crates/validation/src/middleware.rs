@@ -14,6 +14,7 @@ use crds::{
 use super::{
     common::{check_backend_tls, check_unique_name},
     field_scope::FieldScope,
+    open_issuers::find_missing_allow,
 };
 
 pub(super) fn check_middleware(listener: &HttpListener, scope: &mut FieldScope<'_>) {
@@ -58,6 +59,13 @@ fn check_authentication(settings: &Authentication, listener: &HttpListener, scop
     }
     if let Some(jwt) = &settings.jwt {
         self::check_jwt(jwt, &mut scope.field("jwt"));
+    }
+    let proxy = oidc.as_ref().and_then(Oidc::oauth2_proxy);
+    // oauth2-proxy's restrictions apply to the login's issuers, but not to `jwt`.
+    let is_restricted = jwt.is_none()
+        && proxy.is_some_and(|proxy| proxy.allowed_emails.is_some() || !proxy.allowed_groups.is_empty());
+    if let Some(problem) = find_missing_allow(settings).filter(|_| !is_restricted) {
+        scope.field(&problem.path).report(problem.message, problem.remedy);
     }
     for (index, rule) in settings.allow.iter().enumerate() {
         let mut scope = scope.list_item("allow", index);

@@ -2,9 +2,9 @@
 
 use crds::{
     config::{
-        ApiKeys, ApiKeysFile, ApiKeysSettings, Authentication, AwsCredentials, AwsKeyFiles, AwsSigv4, Cache,
-        CacheFill, FillKeySettings, HeadersFile, Jwks, JwksFile, Jwt, LocalCache, Oidc, OidcClientFiles,
-        PasswordsFile, TraceExport, Tracing,
+        AllowRule, ApiKeys, ApiKeysFile, ApiKeysSettings, Authentication, AwsCredentials, AwsKeyFiles,
+        AwsSigv4, Cache, CacheFill, ClaimRule, FillKeySettings, HeadersFile, Jwks, JwksFile, Jwt, LocalCache,
+        Oidc, OidcClientFiles, PasswordsFile, TraceExport, Tracing,
     },
     names::{aws, policy_label, volumes},
     policy::{
@@ -13,6 +13,7 @@ use crds::{
         SECRET_KEY_FIELD, SecretReference, TracingSpec,
     },
 };
+use validation::find_missing_allow;
 
 use super::{SecretRefs, tls};
 
@@ -37,9 +38,17 @@ pub(super) fn convert_authentication<'a>(
             external.with_tls(external.tls.as_ref().map(|tls| tls::convert_server_tls(tls, secrets)))
         }),
         client_certificates: spec.client_certificates,
-        allow: spec.allow.clone(),
+        allow: find_missing_allow(spec).map_or_else(|| spec.allow.clone(), |_| vec![rule_for_nobody()]),
         public: spec.public.clone(),
     }
+}
+
+/// Returns a rule that no client matches, because no verified token has this issuer. A configuration without the
+/// required rules would be invalid, and running sidecars would keep the one that admits everyone.
+fn rule_for_nobody() -> AllowRule {
+    let claim =
+        ClaimRule { claim: "iss".to_owned(), values: vec!["nobody: the policy lacks allow".to_owned()] };
+    AllowRule { names: Vec::new(), claims: vec![claim] }
 }
 
 fn convert_oidc<'a>(spec: &'a OidcSpec, secrets: &mut SecretRefs<'a>) -> Oidc {
@@ -131,7 +140,7 @@ pub(super) fn convert_aws_credentials<'a>(
         settings: spec.settings.clone(),
         token_file: format!("{}/{}", volumes::TOKEN_PATH, aws::TOKEN_FILE),
         authorization_file: format!("{}/{}", volumes::CREDENTIALS_PATH, aws::AUTHORIZATION_FILE),
-        // Use the sidecar's default file mode. In every release, that mode lets all containers read the file.
+        // In every release, the sidecar's default mode for this volume lets all containers read the file.
         authorization_mode: None,
         ca_file: spec.ca_secret.as_ref().map(|secret| secrets.require_ca_file(secret)),
     }
@@ -143,6 +152,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::resolve::{ineffective::setting_errors, validate::policy_errors};
 
     #[test]
     fn secrets_become_mounted_files() {
@@ -201,5 +211,26 @@ mod tests {
         assert_eq!(cache.name, "sidecar.shop.web");
         assert_eq!(cache.seal_key_file, absolute_secret_path("store", "sealKey"));
         assert_eq!(cache.settings.min_size.bytes(), 2 << 20);
+    }
+
+    #[test]
+    fn open_issuer_without_allow_admits_nobody() {
+        let convert = |allow: serde_json::Value| {
+            let oidc = json!({"issuer": "https://accounts.google.com", "clientSecret": {"name": "login"}});
+            let listener = json!({
+                "name": "app", "port": 8080, "authentication": {"oidc": oidc, "allow": allow},
+                "sites": [{"name": "main", "backends": [{"addresses": ["127.0.0.1:3000"]}]}],
+            });
+            let spec = serde_json::from_value(json!({"http": [listener]})).unwrap();
+            let policy = crds::policy::SidecarPolicy::new("app", spec);
+            assert_eq!(policy_errors(&policy), [""; 0], "running sidecars must accept the configuration");
+            let settings = policy.spec.http[0].authentication.as_ref().unwrap();
+            let errors = setting_errors(&policy.spec).into_iter().map(|error| error.path);
+            (json!(convert_authentication(settings, &mut SecretRefs::default()).allow), errors.collect())
+        };
+        let nobody = json!([{"claims": [{"claim": "iss", "values": ["nobody: the policy lacks allow"]}]}]);
+        assert_eq!(convert(json!([])), (nobody, vec!["spec.http[0].authentication.allow".to_owned()]));
+        let everyone = json!([{"names": ["*"]}]);
+        assert_eq!(convert(everyone.clone()), (everyone, Vec::new()));
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     index::{ObjectKey, ServicePortInfo, empty_features},
     listeners::describe_unprotected_ports,
     resolve::{
-        ineffective::{latent_template_errors, policy_warnings},
+        ineffective::{policy_warnings, setting_errors},
         resolve,
         validate::policy_errors,
     },
@@ -86,7 +86,7 @@ fn check_settings(policy: &SidecarPolicy, all: &PolicySet) -> Vec<Finding> {
             && may_share_pods(policy, other)
             && (other.spec.combine || other.spec.mesh.is_some())
     });
-    let errors = latent_template_errors(&policy.spec);
+    let errors = setting_errors(&policy.spec);
     let empty = empty_features::recorded(policy).map(empty_feature_warning);
     let warnings = empty.chain(policy_warnings(&policy.spec, may_be_combined));
     let effect =

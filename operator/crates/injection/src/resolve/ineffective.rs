@@ -13,7 +13,7 @@ use crds::{
     policy::{BackendReference, CaptureMode, CapturedName, InjectionMode, SidecarPolicySpec},
     units::Address,
 };
-use validation::{Problem, find_ineffective_settings, find_latent_template_errors};
+use validation::{Problem, find_ineffective_settings, find_latent_template_errors, find_missing_allow};
 
 use super::files::resolve_files;
 use crate::{
@@ -49,17 +49,18 @@ pub fn policy_warnings(spec: &SidecarPolicySpec, is_combined: bool) -> Vec<Probl
             warning.path = warning.path.replace(&format!("http[{index}]"), "s3");
         }
     }
-    warnings
-        .into_iter()
-        .map(|warning| warning.with_path_prefix("spec"))
-        .chain(latent_template_errors(spec))
-        .collect()
+    warnings.into_iter().map(|warning| warning.with_path_prefix("spec")).chain(setting_errors(spec)).collect()
 }
 
-/// Returns the warnings about templates that fail for some values.
-pub fn latent_template_errors(spec: &SidecarPolicySpec) -> Vec<Problem> {
-    let errors = spec.files.iter().flat_map(|files| find_latent_template_errors(&resolve_files(files)));
-    errors.map(|error| error.with_path_prefix("spec")).collect()
+/// Returns the mistakes that leave the configuration valid: templates that fail for some values, and listeners
+/// that admit no client.
+pub fn setting_errors(spec: &SidecarPolicySpec) -> Vec<Problem> {
+    let templates = spec.files.iter().flat_map(|files| find_latent_template_errors(&resolve_files(files)));
+    let listeners = spec.http.iter().enumerate().filter_map(|(index, listener)| {
+        let error = find_missing_allow(listener.authentication.as_ref()?)?;
+        Some(error.with_path_prefix(&format!("http[{index}].authentication")))
+    });
+    templates.chain(listeners).map(|error| error.with_path_prefix("spec")).collect()
 }
 
 /// Converts `spec` without looking up its Services, so that every list keeps its indices.

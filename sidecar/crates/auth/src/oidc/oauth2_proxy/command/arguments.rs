@@ -260,15 +260,9 @@ pub struct LoginArgs {
     #[arg(long, value_name = "N", env = "OAUTH2_PROXY_COOKIE_CSRF_PER_REQUEST_LIMIT")]
     pub(super) cookie_csrf_per_request_limit: Option<u8>,
 
-    /// Where sessions are stored
-    #[arg(
-        long,
-        value_name = "STORE",
-        env = "OAUTH2_PROXY_SESSION_STORE_TYPE",
-        value_enum,
-        default_value = "cookie"
-    )]
-    pub(super) session_store_type: SessionStoreType,
+    /// Where sessions are stored; required with any Redis flag [default: cookie]
+    #[arg(long, value_name = "STORE", env = "OAUTH2_PROXY_SESSION_STORE_TYPE", value_enum)]
+    pub(super) session_store_type: Option<SessionStoreType>,
 
     /// URL of the Redis server, such as redis://HOST:6379/0; use rediss:// for TLS
     #[arg(long, value_name = "URL", env = "OAUTH2_PROXY_REDIS_CONNECTION_URL", hide_env_values = true)]

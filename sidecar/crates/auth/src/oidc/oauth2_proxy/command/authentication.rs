@@ -2,9 +2,9 @@
 
 use crds::{
     config::{
-        AllowedEmails, Authentication, BackendTls, BearerIssuer, BearerTokens, HttpMethod, LoginCookies,
-        LoginHeaders, MAX_SESSION_DURATION, Oauth2Proxy, Oidc, OidcClientFiles, PasswordsFile, PublicRequest,
-        SignInPage, SkipRoute,
+        AllowRule, AllowedEmails, Authentication, BackendTls, BearerIssuer, BearerTokens, HttpMethod,
+        LoginCookies, LoginHeaders, MAX_SESSION_DURATION, Oauth2Proxy, Oidc, OidcClientFiles, PasswordsFile,
+        PublicRequest, SignInPage, SkipRoute,
     },
     units::{DnsName, Duration, HttpUrl, RedirectHost, ValueError},
 };
@@ -49,6 +49,9 @@ pub(super) fn build_authentication(
         redirect_path,
         ..build_proxy_settings(arguments, secrets)?
     };
+    // `--email-domain=*` is how oauth2-proxy's users allow every account of an issuer.
+    let everyone = AllowRule { names: vec!["*".to_owned()], claims: Vec::new() };
+    let allow = Vec::from_iter(proxy.allowed_emails.is_none().then_some(everyone));
     let client = OidcClientFiles {
         client_id_file: secrets.client_id.clone(),
         client_secret_file: secrets.client_secret.clone(),
@@ -82,6 +85,7 @@ pub(super) fn build_authentication(
     let preflight = PublicRequest { method: Some(HttpMethod::Options), ..PublicRequest::default() };
     Ok(Authentication {
         oidc: Some(oidc),
+        allow,
         basic: arguments.htpasswd_file.clone().map(|file| PasswordsFile { file, always_allowed: false }),
         public: arguments.skip_auth_preflight.then_some(preflight).into_iter().collect(),
         ..Authentication::default()

@@ -86,9 +86,9 @@ pub struct LoginSetup {
 }
 
 impl LoginSetup {
-    pub fn new(arguments: &mut LoginArgs) -> anyhow::Result<Self> {
+    pub fn new(arguments: &LoginArgs) -> anyhow::Result<Self> {
         let secrets = SecretFiles::from_args(arguments)?;
-        session_store::fall_back_to_cookies(arguments, &secrets.paths);
+        session_store::validate(arguments, &secrets.paths).map_err(|error| anyhow!(error))?;
         let admin_address = config::admin_address(arguments).map_err(|error| anyhow!(error))?;
         let file_server = FileServer::start(&arguments.upstreams)?;
         let config = config::build_config(arguments, &secrets.paths, file_server.as_ref())

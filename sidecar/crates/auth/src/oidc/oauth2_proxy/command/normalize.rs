@@ -1,9 +1,5 @@
 //! Rewrites values that oauth2-proxy or an earlier release ignores, in whole or in part. Performs no I/O.
 
-use clap::{
-    Command,
-    builder::{BoolishValueParser, TypedValueParser},
-};
 use crds::units::{DnsName, RedirectHost, redact_url};
 
 /// A value with the effect that the original has in oauth2-proxy. An empty one leaves the flag unset.
@@ -32,22 +28,10 @@ pub(super) fn normalize(flag: &str, value: &str) -> Option<Normalized> {
         "cookie-csrf-per-request-limit" => {
             replace(value.parse::<i64>().ok()?.clamp(0, u8::MAX.into()).to_string())
         }
-        "session-store-type" if !matches!(value, "cookie" | "redis") => {
-            ignore("sessions are stored in cookies; use cookie or redis")
-        }
-        "redis-insecure-skip-tls-verify" | "redis-use-cluster" | "redis-use-sentinel"
-            if !is_boolean(value) =>
-        {
-            ignore("use true or false")
-        }
         "http-address" => replace(value.strip_prefix("tcp://")?.to_owned()),
         "upstream" => normalize_upstream(value),
         _ => None,
     }
-}
-
-fn is_boolean(text: &str) -> bool {
-    BoolishValueParser::new().parse_ref(&Command::default(), None, text.as_ref()).is_ok()
 }
 
 fn is_redirect_host(text: &str) -> bool {

@@ -34,6 +34,7 @@ type DefaultUrls = [&'static str; 4];
 
 impl ProviderSetup {
     pub(super) fn new(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<Self, String> {
+        check_restrictions(arguments)?;
         let (kind, ..) = defaults(arguments.provider);
         let (endpoints, validate_url) = endpoints(arguments)?;
         let email_claim = [&arguments.oidc_email_claim, &arguments.user_id_claim]
@@ -94,8 +95,8 @@ impl ProviderSetup {
     }
 }
 
-/// Returns a warning for each flag that has no effect with the selected provider, as in oauth2-proxy.
-pub(super) fn provider_warnings(arguments: &LoginArgs) -> Vec<String> {
+/// Fails if a flag restricts access only with another provider. oauth2-proxy ignores it and admits everyone.
+fn check_restrictions(arguments: &LoginArgs) -> Result<(), String> {
     use ProviderName::{Bitbucket, EntraId, Github, Gitlab, Google, Keycloak, KeycloakOidc};
     let restrictions = [
         ("allowed-role", !arguments.allowed_roles.is_empty(), KeycloakOidc),
@@ -112,14 +113,19 @@ pub(super) fn provider_warnings(arguments: &LoginArgs) -> Vec<String> {
         ("google-group", !arguments.google_groups.is_empty(), Google),
         ("entra-id-allowed-tenant", !arguments.entra_id_allowed_tenants.is_empty(), EntraId),
     ];
-    let restrictions =
-        restrictions.into_iter().filter(|(_, is_set, owner)| *is_set && *owner != arguments.provider);
-    let restrictions = restrictions.filter_map(|(flag, _, owner)| {
-        Some(format!(
-            "ignoring --{flag}: it restricts access only with --provider={}",
-            owner.to_possible_value()?.get_name()
-        ))
-    });
+    let ignored = restrictions.into_iter().find(|(_, is_set, owner)| *is_set && *owner != arguments.provider);
+    match ignored.and_then(|(flag, _, owner)| Some((flag, owner.to_possible_value()?))) {
+        Some((flag, owner)) => Err(format!(
+            "--{flag}: restricts access only with --provider={}; select that provider, use --allowed-group, or \
+             remove the flag",
+            owner.get_name()
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns a warning for each URL that discovery overrides, as in oauth2-proxy.
+pub(super) fn provider_warnings(arguments: &LoginArgs) -> Vec<String> {
     let urls = [
         ("login-url", arguments.login_url.is_some()),
         ("redeem-url", arguments.redeem_url.is_some()),
@@ -130,7 +136,7 @@ pub(super) fn provider_warnings(arguments: &LoginArgs) -> Vec<String> {
     let urls = urls.map(|(flag, _)| {
         format!("ignoring --{flag}: discovery takes precedence unless --skip-oidc-discovery is set")
     });
-    restrictions.chain(urls).collect()
+    urls.collect()
 }
 
 /// Returns a provider's kind, default scope and default URLs.

@@ -1,6 +1,4 @@
 //! Converts the flags that select where sessions are stored.
-//!
-//! An invalid value only causes a warning, because earlier releases started with any value.
 
 use crds::config::RedisSessions;
 
@@ -10,21 +8,8 @@ use super::{
 };
 use crate::oidc::store::SessionStore;
 
-pub(super) fn is_store_flag(name: &str) -> bool {
-    name == "session-store-type" || name.starts_with("redis-")
-}
-
-/// Selects cookies and adds a warning if the Redis settings are incomplete or invalid.
-pub(super) fn fall_back_to_cookies(arguments: &mut LoginArgs, secrets: &SecretPaths) {
-    if let Err(error) = validate(arguments, secrets) {
-        arguments.session_store_type = SessionStoreType::Cookie;
-        arguments.warnings.push(format!(
-            "storing sessions in cookies instead of Redis, so a copied cookie stays valid after sign-out: {error}"
-        ));
-    }
-}
-
-fn validate(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<(), String> {
+/// Fails if the Redis settings are incomplete or invalid.
+pub(super) fn validate(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<(), String> {
     let Some(settings) = redis_sessions(arguments, secrets)? else { return Ok(()) };
     SessionStore::validate(&settings).map_err(|problem| {
         let flag = match problem.path.as_str() {
@@ -41,21 +26,25 @@ pub(super) fn redis_sessions(
     arguments: &LoginArgs,
     secrets: &SecretPaths,
 ) -> Result<Option<RedisSessions>, String> {
-    if arguments.session_store_type == SessionStoreType::Cookie {
-        return Ok(None);
+    match (arguments.session_store_type, redis_flags(arguments).next()) {
+        (Some(SessionStoreType::Redis), _) => {}
+        (Some(SessionStoreType::Cookie), _) | (None, None) => return Ok(None),
+        (None, Some((name, _))) => {
+            return Err(format!(
+                "--session-store-type: required with --redis-{name}; set it to redis, or to cookie to ignore Redis"
+            ));
+        }
     }
     let master = || {
-        arguments
-            .redis_sentinel_master_name
-            .clone()
-            .ok_or("--redis-sentinel-master-name: required with --redis-use-sentinel")
+        arguments.redis_sentinel_master_name.clone().ok_or(
+            "--redis-sentinel-master-name: required with --redis-use-sentinel; set it to the master's name",
+        )
     };
     let (flag, _) = arguments.redis_urls();
     Ok(Some(RedisSessions {
-        urls_file: secrets
-            .redis_urls
-            .clone()
-            .ok_or_else(|| format!("{flag}: required with --session-store-type=redis"))?,
+        urls_file: secrets.redis_urls.clone().ok_or_else(|| {
+            format!("{flag}: required with --session-store-type=redis; use redis://HOST:PORT")
+        })?,
         username: arguments.redis_username.clone(),
         password_file: secrets.redis_password.clone(),
         cluster: arguments.redis_use_cluster,
@@ -71,7 +60,15 @@ pub(super) fn redis_sessions(
 
 /// Returns a warning for each Redis flag that the selected store does not use.
 pub(super) fn store_warnings(arguments: &LoginArgs) -> impl Iterator<Item = String> {
-    let is_redis = arguments.session_store_type == SessionStoreType::Redis;
+    let is_redis = arguments.session_store_type == Some(SessionStoreType::Redis);
+    redis_flags(arguments).filter_map(move |(name, reason)| {
+        let reason = if is_redis { reason? } else { "--session-store-type is cookie" };
+        Some(format!("ignoring --redis-{name}: {reason}"))
+    })
+}
+
+/// Returns the Redis flags that are set, each with the reason why the Redis store would not use it.
+fn redis_flags(arguments: &LoginArgs) -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
     let sentinel = arguments.redis_use_sentinel;
     let cluster = arguments.redis_use_cluster;
     let without_sentinel = (!sentinel).then_some("--redis-use-sentinel is not set");
@@ -96,9 +93,5 @@ pub(super) fn store_warnings(arguments: &LoginArgs) -> impl Iterator<Item = Stri
         ("use-sentinel", sentinel, None),
         ("username", arguments.redis_username.is_some(), None),
     ];
-    flags.into_iter().filter(|(_, is_set, _)| *is_set).filter_map(move |(name, _, reason)| {
-        let reason =
-            if is_redis { reason? } else { "sessions are stored in cookies; see --session-store-type" };
-        Some(format!("ignoring --redis-{name}: {reason}"))
-    })
+    flags.into_iter().filter(|(_, is_set, _)| *is_set).map(|(name, _, reason)| (name, reason))
 }

@@ -11,23 +11,25 @@ use toml::de::{DeTable, DeValue};
 use super::{
     arguments::WARNING_FLAG,
     normalize::normalize,
-    session_store::is_store_flag,
     unsupported::{Handling, UnsupportedFlag},
 };
 use crate::oidc::oauth2_proxy::list::split_list;
 
 const ENV_PREFIX: &str = "OAUTH2_PROXY_";
 
-/// An unknown variable with one of these words in its name may be a misspelt access restriction.
-const ACCESS_WORDS: [&str; 12] = [
+/// An unknown variable with one of these words in its name may be a misspelt access restriction, or a
+/// setting of the store that makes sessions revocable.
+const ACCESS_WORDS: [&str; 14] = [
     "ALLOW",
     "DOMAIN",
     "EMAIL",
     "GROUP",
     "ORG",
     "PROJECT",
+    "REDIS",
     "REPO",
     "ROLE",
+    "SESSION",
     "TEAM",
     "TENANT",
     "USER",
@@ -171,10 +173,7 @@ impl MergedFlags {
                 DeValue::Array(items)
                     if items.len() > 1 && matches!(setting, Setting::Supported(arg) if !is_list(arg)) =>
                 {
-                    self.reject(
-                        setting,
-                        format!("--config: {key} supports only one value; remove the others"),
-                    )?;
+                    return Err(format!("--config: {key} supports only one value; remove the others"));
                 }
                 DeValue::Array(items) => {
                     self.add(
@@ -193,20 +192,11 @@ impl MergedFlags {
         let items = match (setting, value.to_str()) {
             (Setting::Supported(arg), Some(list)) if is_list(arg) => match split_list(list) {
                 Ok(items) => items.into_iter().map(OsString::from).collect(),
-                Err(error) => return self.reject(setting, format!("--{}: {error}", setting.name())),
+                Err(error) => return Err(format!("--{}: {error}", setting.name())),
             },
             _ => vec![value],
         };
         self.add(setting, items)
-    }
-
-    /// Reports a malformed value, as a warning for the session store and as an error otherwise.
-    fn reject(&mut self, setting: Setting<'_>, message: String) -> Result<(), String> {
-        if !is_store_flag(setting.name()) {
-            return Err(message);
-        }
-        self.warnings.insert(format!("ignoring an invalid value of {message}"));
-        Ok(())
     }
 
     fn add(&mut self, setting: Setting<'_>, items: Vec<OsString>) -> Result<(), String> {

@@ -164,14 +164,12 @@ fn accepts_helm_chart_settings() {
 
 #[test]
 fn ignored_setting_warns_once() {
-    let flags = format!(
-        "{REQUIRED_FLAGS} --flush-interval 1s --encode-state --redis-password=hunter2 --github-org=a"
-    );
+    let flags = format!("{REQUIRED_FLAGS} --flush-interval 1s --encode-state --redis-password=hunter2");
     let variables = [("OAUTH2_PROXY_FLUSH_INTERVAL", "2s"), ("OAUTH2_PROXY_VERSION", "7")];
     let file = "flush_interval = \"3s\"\nsession_store_type = \"cookie\"\ntls_cipher_suites = [\"a\", \"b\"]";
     let warnings = collect_warnings(&parse(&flags, &variables, Some(file)).unwrap());
     let names: Vec<_> = warnings.iter().filter_map(|warning| warning.split([' ', ':']).nth(1)).collect();
-    let expected = "--encode-state --flush-interval --tls-cipher-suite OAUTH2_PROXY_VERSION --github-org --redis-password";
+    let expected = "--encode-state --flush-interval --tls-cipher-suite OAUTH2_PROXY_VERSION --redis-password";
     assert_eq!(names.join(" "), expected);
     assert!(!warnings.concat().contains("hunter2"));
 }
@@ -255,6 +253,13 @@ fn rejects_unsupported_or_invalid_settings() {
             "set only one",
         ),
         ("--auth-request-response-mode=form_post", vec![], None, "use query"),
+        ("--github-org=a", vec![], None, "--github-org: restricts access only with --provider=github"),
+        ("--allowed-role=a", vec![], None, "only with --provider=keycloak-oidc"),
+        ("--redis-connection-url=redis://a", vec![], None, "--session-store-type: required"),
+        ("--session-store-type=Redis", vec![], None, "--session-store-type"),
+        ("--redis-use-cluster=maybe", vec![], None, "--redis-use-cluster"),
+        ("", vec![("OAUTH2_PROXY_SESSION_STORE", "redis")], None, "OAUTH2_PROXY_SESSION_STORE"),
+        ("", vec![], Some("session_store_type = [\"redis\", \"a\"]"), "supports only one value"),
         ("--cookie-name=a;b", vec![], None, "--cookie-name"),
         ("--http-address=a", vec![], None, "--http-address"),
         ("--upstream=file://a/b", vec![], None, "--upstream"),
