@@ -125,6 +125,16 @@ pub(super) enum KvArgsError {
          name such as peers.shop.svc"
     )]
     InvalidDnsName { name: String, cause: String },
+    #[error(
+        "the store cannot replicate without authenticating its peers; set --shared-key or --certificate (or \
+         --plain-text, without protection), or remove --peer, --service-dns-name and {SERVICE_DNS_NAME_ENV}"
+    )]
+    MissingPeerAuthentication,
+    #[error(
+        "the store has no peers to replicate with; set --peer or --service-dns-name, or remove --shared-key, \
+         --certificate and --plain-text"
+    )]
+    MissingPeers,
 }
 
 impl KvServeArgs {
@@ -158,38 +168,24 @@ impl KvServeArgs {
                 cache_databases: self.redis_cache_database.clone(),
             }),
         };
-        if !backends.is_empty() && !self.has_peer_auth_mode() {
-            tracing::warn!(
-                "ignoring the peers, so writes stay in this store; set --shared-key or --certificate (or \
-                 --plain-text, without protection)"
-            );
-        }
+        let has_peer_auth_mode = self.shared_key.is_some() || self.certificate.is_some() || self.plain_text;
+        let peers = match (backends.is_empty(), has_peer_auth_mode) {
+            (true, false) => None,
+            (true, true) => return Err(KvArgsError::MissingPeers),
+            (false, false) => return Err(KvArgsError::MissingPeerAuthentication),
+            (false, true) => Some(self.peers_config(peers_port, backends)),
+        };
         let kv = KvStore {
             address: self.address.clone(),
             settings,
             group: self.group.clone(),
             digest_key: None,
-            peers: self.has_peer_auth_mode().then(|| self.peers_config(peers_port, backends)).flatten(),
+            peers,
         };
         Ok(SidecarConfig { kv: Some(kv), ..SidecarConfig::default() })
     }
 
-    /// Returns the log message that explains why the store has no peers.
-    pub(super) fn no_peers_message(&self) -> &'static str {
-        if self.has_peer_auth_mode() {
-            "the store has no peers: specify them with --peer or --service-dns-name"
-        } else {
-            "no peers: set --shared-key or --certificate (or --plain-text, without protection)"
-        }
-    }
-
-    /// Returns `true` if the flags say how peers authenticate: by shared key, by certificate, or not at all
-    /// (`--plain-text`).
-    fn has_peer_auth_mode(&self) -> bool {
-        self.shared_key.is_some() || self.certificate.is_some() || self.plain_text
-    }
-
-    fn peers_config(&self, port: u16, backends: Vec<WeightedSource>) -> Option<KvPeers> {
+    fn peers_config(&self, port: u16, backends: Vec<WeightedSource>) -> KvPeers {
         let files = (self.certificate.clone(), self.key.clone(), self.ca.clone());
         let certificate = match files {
             (Some(certificate_file), Some(key_file), Some(ca_file)) => {
@@ -197,7 +193,7 @@ impl KvServeArgs {
             }
             _ => None,
         };
-        (!backends.is_empty()).then(|| KvPeers {
+        KvPeers {
             address: self.peer_address.map(ListenAddress::Ip),
             port,
             backends,
@@ -205,7 +201,7 @@ impl KvServeArgs {
             certificate,
             shared_key_file: self.shared_key.clone(),
             plain_text: self.plain_text,
-        })
+        }
     }
 
     fn static_peer_sources(&self, port: u16) -> Result<Vec<WeightedSource>, KvArgsError> {
@@ -250,7 +246,7 @@ mod tests {
         for (line, variables, expected) in [
             ("", &[][..], "{}"),
             ("--port 80 --max-size 1Gi --group a", &[], "{port: 80, maxSize: 1Gi, group: a}"),
-            ("", &gossipcar_env, "{port: 8080}"),
+            ("", &gossipcar_env[..2], "{port: 8080}"),
             ("--port 90 --peer-port 9", &gossipcar_env[..1], "{port: 90}"),
             (
                 "--shared-key k",
@@ -258,7 +254,6 @@ mod tests {
                 "{port: 8080, peers: {port: 46747, sharedKeyFile: k, \
                  backends: [{dns: {host: gossip.shop, port: 46747}}]}}",
             ),
-            ("--shared-key k", &[], "{}"),
             ("", &[(CLIENT_PORT_ENV, "tcp://10.0.0.1:80"), (SERVICE_DNS_NAME_ENV, "")], "{}"),
             (
                 "--plain-text --peer 10.0.0.1 --peer [fd00::1]:9 --snapshot /d",
@@ -285,6 +280,17 @@ mod tests {
         {
             let error = config(&format!("{line} --plain-text"), &[]).unwrap_err().to_string();
             assert!(error.contains(hint), "{error}");
+        }
+    }
+
+    #[test]
+    fn incomplete_replication_flags_are_errors() {
+        let from_env = config("", &[(SERVICE_DNS_NAME_ENV, "gossip.shop")]);
+        for result in [config("--peer 10.0.0.1", &[]), config("--service-dns-name a", &[]), from_env] {
+            assert_eq!(result, Err(KvArgsError::MissingPeerAuthentication));
+        }
+        for line in ["--shared-key k", "--plain-text", "--certificate a --key b --ca c"] {
+            assert_eq!(config(line, &[]), Err(KvArgsError::MissingPeers), "{line}");
         }
     }
 }

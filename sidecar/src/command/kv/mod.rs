@@ -77,9 +77,6 @@ impl KvArgs {
 fn run_store(arguments: KvServeArgs) -> anyhow::Result<ExitCode> {
     log::init(arguments.log_level, arguments.log_format);
     let config = arguments.build_config(|name| std::env::var(name).ok())?;
-    if config.kv.as_ref().is_some_and(|kv| kv.peers.is_none()) {
-        tracing::info!("{}", arguments.no_peers_message());
-    }
     let document = inline_config::to_validated_document(
         &config,
         arguments.admin_address,

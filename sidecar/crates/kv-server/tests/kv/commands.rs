@@ -112,19 +112,15 @@ async fn status_accepts_same_addresses_as_conf() {
 }
 
 #[tokio::test]
-async fn ignored_peers_get_warning() {
-    // The port is taken, so that the command exits.
+async fn peers_without_key_prevent_startup() {
+    // The port is taken, so that the command exits even if it accepts the flags.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let port = testkit::free_port().to_string();
     for (flag, peer) in [("--peer", "127.0.0.1"), ("--service-dns-name", "localhost")] {
-        let (_, output, errors) =
+        let (code, _, error) =
             run_cli(&["kv", flag, peer, "--port", &port, "--admin-address", &address]).await;
-        let log = output + &errors;
-        assert!(
-            log.lines().any(|line| line.contains("WARN") && line.contains("ignoring the peers")),
-            "{log}"
-        );
+        assert!(code == Some(1) && error.contains("cannot replicate without authenticating"), "{error}");
     }
 }
 
