@@ -41,8 +41,8 @@ pub struct AwsCredentials {
     #[schemars(length(min = 1, max = 1024))]
     pub authorization_file: String,
 
-    /// Permissions of the authorization file, as a quoted string. Defaults to `"0644"`. With `"0640"`, only
-    /// processes running as the sidecar's user or group can fetch credentials.
+    /// Permissions of the authorization file, as a quoted string. Defaults to `"0600"`. Whoever can read the
+    /// file can fetch credentials. In the volume that the operator adds to a pod, all containers can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorization_mode: Option<FileMode>,
 

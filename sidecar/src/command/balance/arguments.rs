@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use clap::{ArgGroup, Args};
+use clap::{ArgGroup, Args, builder::ArgPredicate};
 use crds::units::{BucketName, ByteSize, HttpUrl, PathPrefix, ValueError};
 use sidecar_core::flags::duration;
 
@@ -19,8 +19,16 @@ pub(in crate::command) struct BalanceArgs {
     #[arg(value_name = "SITE", required = true, num_args = 1..)]
     pub(super) sites: Vec<String>,
 
-    /// Address to listen on; omit the host to listen on all interfaces
-    #[arg(short, long, value_name = "[HOST]:PORT", env = "SIDEKICK_ADDRESS", default_value = ":8080")]
+    /// Address to listen on; omit the host to listen on all interfaces. With --sign-region, the default is
+    /// 127.0.0.1:8080, and the host cannot be omitted
+    #[arg(
+        short,
+        long,
+        value_name = "[HOST]:PORT",
+        env = "SIDEKICK_ADDRESS",
+        default_value = ":8080",
+        default_value_if("sign_region", ArgPredicate::IsPresent, "127.0.0.1:8080")
+    )]
     pub(super) address: ListenAddress,
 
     /// Health check path, which must return 200

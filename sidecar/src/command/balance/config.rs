@@ -49,12 +49,20 @@ pub(super) enum BalanceArgsError {
     AutoTlsHost(ValueError),
     #[error("{flag}: the path is not valid UTF-8; rename the file")]
     NonUtf8Path { flag: &'static str },
+    #[error(
+        "--address: needs a host with --sign-region, because every client can use the AWS credentials; use \
+         127.0.0.1:{0}, or 0.0.0.0:{0} to sign for anyone who can reach this machine"
+    )]
+    SigningWithoutHost(u16),
 }
 
 pub(super) fn build_config(
     arguments: &BalanceArgs,
     host_info: &HostEnvironment,
 ) -> Result<SidecarConfig, BalanceArgsError> {
+    if arguments.sign_region.is_some() && arguments.address.ip.is_none() {
+        return Err(BalanceArgsError::SigningWithoutHost(arguments.address.port));
+    }
     let mut sites = Vec::new();
     for (text, number) in arguments.sites.iter().zip(1..) {
         let site = SiteArgument::parse(text).map_err(|cause| BalanceArgsError::Site { number, cause })?;

@@ -165,3 +165,16 @@ fn tls_flags_configure_listener_and_backends() {
     assert_eq!(servers.settings.max_version, TlsVersion::V12);
     assert!(!servers.settings.insecure_skip_verify && plain.tls.is_none());
 }
+
+#[test]
+fn signs_only_for_loopback_unless_host_is_written() {
+    for (flag, expected) in [
+        ("", "address: 127.0.0.1\n"),
+        ("--address 0.0.0.0:9000", "address: 0.0.0.0\n"),
+        ("--address :9000", "--address: needs a host with --sign-region"),
+    ] {
+        let output =
+            render_config_or_error(&format!("sidekick --sign-region eu-central-1 {flag} http://a:1"));
+        assert!(output.contains(expected), "{flag}: {output}");
+    }
+}

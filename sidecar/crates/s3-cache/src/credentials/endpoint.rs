@@ -8,6 +8,7 @@ use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
 use crds::{
     config::AwsCredentials,
     diagnosis::{Code, Severity, SidecarProblem},
+    names::volumes,
     units::FileMode,
 };
 use parking_lot::Mutex;
@@ -22,6 +23,7 @@ use super::{RefreshingCredentials, keys, web_identity::WebIdentityProvider};
 const CREDENTIALS_WAIT_TIMEOUT: Duration = Duration::from_millis(900);
 /// Number of random bytes in the authorization token.
 const TOKEN_BYTES: usize = 32;
+const PRIVATE_FILE_MODE: u32 = 0o600;
 
 /// The container credentials endpoint from which the application fetches AWS credentials.
 #[derive(Debug, Default)]
@@ -130,11 +132,10 @@ impl AuthorizationToken {
     /// Reuses the token that the sidecar wrote to `path` before a restart, or generates and writes a new one.
     /// A file with a different mode is not reused, because other users may have read it.
     fn load_or_create(path: &str, mode: Option<FileMode>) -> Result<Self, Problem> {
-        let mode = mode.map(FileMode::bits);
-        let has_mode = |mode| fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o777 == mode);
+        let mode = mode.map_or_else(|| Self::default_mode(path), FileMode::bits);
         if let Ok(existing) = keys::read_key_string(path)
             && existing.len() == TOKEN_BYTES * 2
-            && mode.is_none_or(has_mode)
+            && fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o777 == mode)
         {
             return Ok(Self(existing));
         }
@@ -152,11 +153,16 @@ impl AuthorizationToken {
             // The write below reports any error.
             let _ = fs::create_dir_all(directory);
         }
-        let written = disk::replace(path.as_ref(), mode.unwrap_or(FileMode::WORLD_READABLE.bits()), |file| {
-            file.write_all(secret.as_bytes())
-        });
+        let written = disk::replace(path.as_ref(), mode, |file| file.write_all(secret.as_bytes()));
         written.map_err(|error| unwritable(error.to_string()))?;
         Ok(Self(secret))
+    }
+
+    /// Keeps the file private, except in the volume that the operator adds to a pod. Only that pod's containers
+    /// can open it, and they may run as any user.
+    fn default_mode(path: &str) -> u32 {
+        let is_in_pod = Path::new(path).starts_with(volumes::CREDENTIALS_PATH);
+        if is_in_pod { FileMode::WORLD_READABLE.bits() } else { PRIVATE_FILE_MODE }
     }
 
     fn matches(&self, presented: &[u8]) -> bool {
@@ -198,12 +204,15 @@ mod tests {
             let create = AuthorizationToken::load_or_create(path.to_str().unwrap(), mode).unwrap().0;
             (create, fs::metadata(&path).unwrap().permissions().mode() & 0o777)
         };
-        let (public_token, mode) = create(None);
+        let (public_token, mode) = create(Some(FileMode::WORLD_READABLE));
         assert_eq!(mode, 0o644);
-        let restricted = create(Some("0640".parse().unwrap()));
-        assert_eq!(restricted.1, 0o640);
-        assert_ne!(restricted.0, public_token, "a world-readable token should be replaced");
-        assert_eq!(create(None), restricted, "the token should survive a restart");
+        let private = create(None);
+        assert_eq!(private.1, 0o600);
+        assert_ne!(private.0, public_token, "a world-readable token should be replaced");
+        assert_eq!(create(None), private, "the token should survive a restart");
+        assert_eq!(create(Some("0640".parse().unwrap())).1, 0o640);
+        let in_pod = format!("{}/authorization", volumes::CREDENTIALS_PATH);
+        assert_eq!(AuthorizationToken::default_mode(&in_pod), 0o644, "containers may run as any user");
     }
 
     #[tokio::test(start_paused = true)]
