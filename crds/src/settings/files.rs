@@ -45,9 +45,9 @@ pub struct FileItemSettings<R> {
     /// `key`.
     pub path: FilePath,
 
-    /// File permissions, as a quoted string. Defaults to `"0644"`. In a pod, a mode that is not
-    /// world-readable, such as `"0640"`, requires a `securityContext.fsGroup` that the application belongs
-    /// to.
+    /// File permissions, as a quoted string. Defaults to `"0644"`. Unless it is set, a file is never more
+    /// readable than the files that it is made from. In a pod, a mode that is not world-readable, such as
+    /// `"0640"`, requires a `securityContext.fsGroup` that the application belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<FileMode>,
 

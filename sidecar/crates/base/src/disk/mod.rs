@@ -113,6 +113,10 @@ impl FileStamp {
     pub fn mode(&self) -> u32 {
         self.mode
     }
+
+    pub fn group(&self) -> u32 {
+        self.owner.1
+    }
 }
 
 impl From<&Metadata> for FileStamp {
@@ -194,6 +198,13 @@ impl Directory {
         file.sync_all()?;
         staged.stamp = (&file.metadata()?).into();
         Ok(staged)
+    }
+
+    /// Returns the group that a file gets when this process creates it here.
+    pub fn group_for_new_files(&self) -> io::Result<u32> {
+        let directory = rustix::fs::fstat(&self.0)?;
+        let is_inherited = Mode::from_raw_mode(directory.st_mode).contains(Mode::SGID);
+        Ok(if is_inherited { directory.st_gid } else { rustix::process::getegid().as_raw() })
     }
 
     /// Creates a temporary subdirectory for validating a new version of one file. It contains the new

@@ -10,6 +10,7 @@ mod command;
 mod directory;
 mod lost_keys;
 mod processes;
+mod readers;
 mod reload;
 mod signal;
 mod source;

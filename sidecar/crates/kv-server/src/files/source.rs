@@ -19,6 +19,7 @@ use sidecar_base::{
 };
 use tokio::{sync::watch, task};
 
+use super::readers::Readers;
 use crate::{KeyListing, KvHandle, PrefixValues, PreviouslySeenKey, StoreClosed};
 pub(super) use sidecar_base::watched_file::FILE_POLL_INTERVAL;
 
@@ -87,7 +88,7 @@ fn subscription_stream<T: Clone + Send + Sync + 'static>(
 /// The current state of a source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum SourceUpdate {
-    Content(Bytes),
+    Content(Bytes, Readers),
     /// The source does not exist.
     Missing(Problem),
     /// The source cannot be read.
@@ -114,7 +115,7 @@ pub(super) fn watch_key(values: Option<&Arc<dyn KeyValueSource>>, key: &str) -> 
         format!("create it with `sidecar conf put -i FILE {key}`"),
     );
     let to_update = move |value: Option<Bytes>| match value {
-        Some(value) => SourceUpdate::Content(value),
+        Some(value) => SourceUpdate::Content(value, Readers::Everyone),
         None => SourceUpdate::Missing(missing.clone()),
     };
     values.watch_key(key).map(to_update).boxed()
@@ -185,9 +186,10 @@ impl FilePoller {
 
 fn read_source_file(path: &Path, max_size: u64) -> SourceUpdate {
     let content = open_regular_file(path).and_then(|(file, _)| {
+        let readers = Readers::for_file(&file.metadata()?);
         let mut content = Vec::new();
         file.take(max_size.saturating_add(1)).read_to_end(&mut content)?;
-        Ok(content)
+        Ok((content, readers))
     });
     content.map_or_else(
         |error| {
@@ -202,7 +204,7 @@ fn read_source_file(path: &Path, max_size: u64) -> SourceUpdate {
                 )),
             }
         },
-        |content| SourceUpdate::Content(content.into()),
+        |(content, readers)| SourceUpdate::Content(content.into(), readers),
     )
 }
 
@@ -217,7 +219,7 @@ mod tests {
     use super::*;
 
     fn content(text: &'static str) -> Option<SourceUpdate> {
-        Some(SourceUpdate::Content(Bytes::from_static(text.as_bytes())))
+        Some(SourceUpdate::Content(Bytes::from_static(text.as_bytes()), Readers::Everyone))
     }
 
     #[tokio::test]

@@ -27,6 +27,7 @@ use super::{
     check::{CheckError, validate_content},
     command::{self, CommandError},
     lost_keys::TemplateKeys,
+    readers::Readers,
     reload::HttpContext,
     source::SourceUpdate,
     state::{FileState, ManagedFile, source_pending},
@@ -99,6 +100,8 @@ struct FileSyncer {
     /// The last valid content. It is used to restore an externally modified file while the source is missing
     /// or invalid. `None` after a restart.
     last_valid_content: Option<Bytes>,
+    /// The users who may read the source's latest content.
+    readers: Readers,
     /// The version of the file that this task last wrote or verified.
     last_file_stamp: Option<FileStamp>,
     /// Digest of the last rejected content, so that each rejection is counted and logged only once.
@@ -138,6 +141,7 @@ pub(super) async fn sync_file(
         stop,
         current_digest: on_disk.and_then(|on_disk| on_disk.digest),
         last_valid_content: None,
+        readers: Readers::Everyone,
         last_file_stamp: on_disk.map(|on_disk| on_disk.version),
         last_rejected_digest: None,
         application,
@@ -152,7 +156,8 @@ pub(super) async fn sync_file(
         let content = tokio::select! {
             () = syncer.stop.cancelled() => return,
             Some(update) = contents.next() => match update {
-                SourceUpdate::Content(content) => {
+                SourceUpdate::Content(content, readers) => {
+                    syncer.readers = readers;
                     if syncer.last_valid_content.as_ref().is_some_and(|last_valid| *last_valid != content) {
                         backoff.delay = RETRY_DELAY;
                     }
@@ -266,7 +271,10 @@ impl FileSyncer {
         let context = Arc::clone(&self.context);
         let Ok(_permit) = context.validation_permits.acquire().await else { return None };
         let digest = sha256_digest(&content);
-        if self.current_digest == Some(digest) {
+        // A mode that the user has written applies whoever may read the source.
+        let readers = if self.file.config.settings.mode.is_some() { Readers::Everyone } else { self.readers };
+        let is_too_open = |file: FileStamp| readers.restrict_mode(file.mode(), file.group()) != file.mode();
+        if self.current_digest == Some(digest) && !self.last_file_stamp.is_some_and(is_too_open) {
             self.last_valid_content =
                 Some(content).filter(|content| content.len() <= MAX_CACHED_CONTENT_BYTES);
             self.record_success(digest, false);
@@ -278,7 +286,7 @@ impl FileSyncer {
         let allow_commands = context.allow_commands;
         let last_version = self.last_file_stamp;
         let installed = task::spawn_blocking(move || {
-            validate_and_install(&entry, last_version, &new_content, allow_commands, &stop)
+            validate_and_install(&entry, last_version, &new_content, readers, allow_commands, &stop)
         })
         .await;
         // A panic here means that a parser library hit unexpected input.
@@ -334,6 +342,7 @@ fn validate_and_install(
     entry: &ManagedFile,
     previous: Option<FileStamp>,
     content: &[u8],
+    readers: Readers,
     allow_commands: bool,
     stop: &CancellationToken,
 ) -> Result<FileStamp, InstallError> {
@@ -346,5 +355,5 @@ fn validate_and_install(
         }
         (false, false) => return Err(InstallError::CommandsDisabled),
     };
-    entry.target.replace(&item.settings.path, item.settings.mode, previous, content, run_check)
+    entry.target.replace(&item.settings.path, item.settings.mode, readers, previous, content, run_check)
 }

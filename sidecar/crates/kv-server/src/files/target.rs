@@ -17,6 +17,8 @@ use sidecar_base::{
     watched_file::sha256_digest,
 };
 
+use super::readers::Readers;
+
 /// A hash of a file's content.
 pub(super) type Digest = [u8; 32];
 
@@ -96,11 +98,12 @@ impl TargetDirectory {
     /// Atomically replaces a file, provided that `validate` accepts a temporary copy with the same file name.
     ///
     /// The new file keeps the old file's owner and, unless `mode` is set, its mode. If the old file no longer
-    /// exists, `previous` supplies the owner and mode.
+    /// exists, `previous` supplies the owner and mode. Only `readers` and the owner get access.
     pub(super) fn replace<E: From<io::Error>>(
         &self,
         path: &FilePath,
         mode: Option<FileMode>,
+        readers: Readers,
         previous: Option<FileStamp>,
         content: &[u8],
         validate: Option<impl FnOnce(&Path) -> Result<(), E>>,
@@ -109,10 +112,11 @@ impl TargetDirectory {
         let open_or_create = |parent: io::Result<Directory>, name| parent?.open_or_create_subdir(name);
         let parent = directories.fold(Directory::open(&self.0), open_or_create)?;
         let mode = mode.map(FileMode::bits);
-        let access = match parent.file_stamp(name).ok().flatten().or(previous) {
-            Some(previous) => FileAccess::inherit_from(&previous, mode),
-            None => mode.unwrap_or(FileMode::WORLD_READABLE.bits()).into(),
+        let (mut access, group) = match parent.file_stamp(name).ok().flatten().or(previous) {
+            Some(previous) => (FileAccess::inherit_from(&previous, mode), previous.group()),
+            None => (mode.unwrap_or(FileMode::WORLD_READABLE.bits()).into(), parent.group_for_new_files()?),
         };
+        access.mode = readers.restrict_mode(access.mode, group);
         let write = |file: &mut File| file.write_all(content);
         if let Some(validate) = validate {
             let draft = parent.create_validation_dir(name, access, write)?;
@@ -199,7 +203,7 @@ mod tests {
     }
 
     fn put(target: &TargetDirectory, name: &str, content: &str) -> io::Result<FileStamp> {
-        target.replace(&path(name), None, None, content.as_bytes(), None::<ValidateFn>)
+        target.replace(&path(name), None, Readers::Everyone, None, content.as_bytes(), None::<ValidateFn>)
     }
 
     fn mode(text: &str) -> Option<FileMode> {
@@ -252,7 +256,10 @@ mod tests {
         let target = TargetDirectory::new(directory.path().to_str().unwrap());
         let file = directory.path().join("file");
         let replace = |mode, previous| {
-            target.replace(&path("file"), mode, previous, b"", None::<ValidateFn>).unwrap().mode()
+            target
+                .replace(&path("file"), mode, Readers::Everyone, previous, b"", None::<ValidateFn>)
+                .unwrap()
+                .mode()
         };
         assert_eq!(replace(None, None), 0o644);
         fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
@@ -282,7 +289,8 @@ mod tests {
             assert_eq!(matching.collect::<Vec<_>>(), ["file.conf"]);
             Err(io::Error::other("no"))
         };
-        let result = target.replace(&path("d/file.conf"), None, None, b"new", Some(validate));
+        let result =
+            target.replace(&path("d/file.conf"), None, Readers::Everyone, None, b"new", Some(validate));
         assert_eq!(result.unwrap_err().to_string(), "no");
         assert_eq!(fs::metadata(directory.path().join("d/file.conf")).unwrap().ino(), before);
         assert_eq!(fs::read_dir(directory.path().join("d")).unwrap().count(), 2);

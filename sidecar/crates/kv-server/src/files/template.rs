@@ -19,6 +19,7 @@ use tokio::{
 
 use super::{
     lost_keys::{LostKeyGuard, SourceSample},
+    readers::Readers,
     source::{self, KeyValueSource, SourceStream, SourceUpdate},
 };
 use validation::{
@@ -37,7 +38,7 @@ const MAX_QUIET_PERIODS: u32 = 4;
 /// The content of a template variable.
 #[derive(Clone)]
 enum Input {
-    Text(Bytes),
+    Text(Bytes, Readers),
     /// The default of a source that does not exist.
     Default(Bytes),
     /// The values under a key prefix.
@@ -189,7 +190,7 @@ fn watch_prefix(store: Option<&Arc<dyn KeyValueSource>>, prefix: &str) -> BoxStr
 /// Applies the default to a source that does not exist. A source that exists but cannot be read stays an error.
 fn to_input(update: SourceUpdate, default: Option<&Bytes>) -> InputResult {
     match update {
-        SourceUpdate::Content(content) => Ok(Input::Text(content)),
+        SourceUpdate::Content(content, readers) => Ok(Input::Text(content, readers)),
         SourceUpdate::Missing(reason) => default.cloned().map(Input::Default).ok_or(reason),
         SourceUpdate::Unavailable(reason) => Err(reason),
     }
@@ -222,7 +223,7 @@ impl TemplateWatcher {
         let samples = sample_store_sources(&template, &inputs);
         let update =
             task::spawn_blocking(move || render_from_sources(&template, inputs, max_size)).await.ok()?;
-        if let (Some(guard), SourceUpdate::Content(content)) = (&mut self.guard, &update)
+        if let (Some(guard), SourceUpdate::Content(content, _)) = (&mut self.guard, &update)
             && let Err(reason) = guard.check(samples, content).await
         {
             return Some(SourceUpdate::Unavailable(reason));
@@ -254,7 +255,7 @@ fn sample_store_sources(
             return None;
         };
         let key = match input.as_ref().ok()? {
-            Input::Text(_) => Some(source.to_owned()),
+            Input::Text(..) => Some(source.to_owned()),
             Input::Default(_) => None,
             Input::Map(entries) => entries.first().map(|(name, _)| format!("{source}{name}")),
         };
@@ -268,21 +269,29 @@ fn render_from_sources(
     inputs: Vec<InputResult>,
     max_size: u64,
 ) -> SourceUpdate {
+    let readers = inputs.iter().flatten().map(Input::readers).fold(Readers::Everyone, Readers::intersect);
     let named = template.values.iter().zip(inputs).map(|(value, input)| Ok((value.name.as_str(), input?)));
     let rendered = named
         .collect::<Result<Vec<_>, Problem>>()
         .and_then(|values| render(&template.text, &values, max_size).map_err(|error| Problem::from(&error)));
-    rendered.map_or_else(SourceUpdate::Unavailable, |content| SourceUpdate::Content(content.into()))
+    rendered.map_or_else(SourceUpdate::Unavailable, |content| SourceUpdate::Content(content.into(), readers))
 }
 
 impl Input {
+    fn readers(&self) -> Readers {
+        match self {
+            Self::Text(_, readers) => *readers,
+            Self::Default(_) | Self::Map(_) => Readers::Everyone,
+        }
+    }
+
     fn to_value(&self, name: &str) -> Result<Value, TemplateError> {
         match self {
             // Reject an oversized value, because it was truncated when its file was read.
-            Self::Text(text) if text.len() as u64 > MAX_VALUE_BYTES => {
+            Self::Text(text, _) if text.len() as u64 > MAX_VALUE_BYTES => {
                 Err(TemplateError::ValueTooLarge(name.to_owned()))
             }
-            Self::Text(text) | Self::Default(text) => {
+            Self::Text(text, _) | Self::Default(text) => {
                 str::from_utf8(text).map(Value::from).map_err(|_| TemplateError::InvalidUtf8(name.to_owned()))
             }
             Self::Map(entries) => {
@@ -343,7 +352,8 @@ mod tests {
     use super::*;
 
     fn render(text: &str, values: &[(&str, Bytes)], max_size: u64) -> Result<Vec<u8>, TemplateError> {
-        let inputs = values.iter().map(|(name, value)| (*name, Input::Text(value.clone())));
+        let inputs =
+            values.iter().map(|(name, value)| (*name, Input::Text(value.clone(), Readers::Everyone)));
         super::render(text, &inputs.collect::<Vec<_>>(), max_size)
     }
 
@@ -433,7 +443,7 @@ mod tests {
         let mut contents = watch_template(&serde_json::from_value(template).unwrap(), None, 1 << 20, None);
         for version in 1..10 {
             let expected = Bytes::from((version - 1).to_string().repeat(3));
-            assert_eq!(contents.next().await, Some(SourceUpdate::Content(expected)));
+            assert_eq!(contents.next().await, Some(SourceUpdate::Content(expected, Readers::Everyone)));
             mount(version);
         }
     }

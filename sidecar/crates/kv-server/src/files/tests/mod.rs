@@ -4,7 +4,11 @@ mod directories;
 mod harness;
 mod templates;
 
-use std::{fs, os::unix::fs::MetadataExt, time::Duration};
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    time::Duration,
+};
 
 use serde_json::json;
 use tokio::time::Instant;
@@ -232,4 +236,42 @@ async fn retry_write_to_missing_directory() {
     test.wait_for_problem("file a is missing: failed to write file (No such file").await;
     fs::create_dir(test.path("")).unwrap();
     test.wait_for_content("a", "1").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_is_never_more_readable_than_its_source() {
+    let mut test = Harness::new();
+    let sources = tempfile::tempdir().unwrap();
+    let source = |name: &str, mode| {
+        let path = sources.path().join(name);
+        fs::write(&path, "1").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+        path
+    };
+    let private = source("private", 0o600);
+    let public = source("public", 0o444);
+    let values = json!([{"name": "a", "file": public}, {"name": "b", "file": private}]);
+    fs::write(test.path("existing"), "1").unwrap();
+    test.apply(json!([
+        {"file": private, "path": "private"},
+        {"file": private, "path": "existing"},
+        {"file": private, "path": "written", "mode": "0644"},
+        {"file": source("group", 0o640), "path": "group"},
+        {"file": source("later", 0o644), "path": "later"},
+        {"file": public, "path": "public"},
+        {"template": {"text": "{{ a }}{{ b }}", "values": values}, "path": "rendered"},
+    ]));
+    let wait_for_mode = async |name: &str, mode| {
+        let has_mode = || fs::metadata(test.path(name)).is_ok_and(|file| file.mode() & 0o777 == mode);
+        wait_until(&format!("{name} to have mode {mode:o}"), has_mode).await;
+    };
+    for name in ["private", "existing", "rendered"] {
+        wait_for_mode(name, 0o600).await;
+    }
+    for name in ["written", "public", "later"] {
+        wait_for_mode(name, 0o644).await;
+    }
+    wait_for_mode("group", 0o640).await;
+    fs::set_permissions(sources.path().join("later"), fs::Permissions::from_mode(0o600)).unwrap();
+    wait_for_mode("later", 0o600).await;
 }
