@@ -28,6 +28,7 @@ use kube::{
 use serde_json::{Value, json};
 use testkit::eventually;
 use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
     sync::{Mutex, Semaphore, SemaphorePermit},
     time::sleep,
 };
@@ -322,6 +323,16 @@ impl Namespace {
     /// Sends a GET request to a pod's port through the API server proxy.
     pub async fn http_get(&self, pod: &str, port: u16, path: &str) -> Result<(u16, String)> {
         self.send_get(&self.cluster.client, pod, port, path).await
+    }
+
+    /// Sends a GET through a port-forward, which reaches the pod from loopback. Returns the raw response.
+    pub async fn forwarded_get(&self, pod: &str, port: u16, path: &str) -> Result<String> {
+        let mut forward = self.api::<Pod>().portforward(pod, &[port]).await?;
+        let mut stream = forward.take_stream(port).context("the port-forward has no stream")?;
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok(response)
     }
 
     /// Returns `true` if a GET to the pod's port through the API server proxy gets a 5xx status. The request

@@ -345,7 +345,7 @@ impl OperatorBuilder {
         }
     }
 
-    /// Builds the status page, which has the same port and access rules as the metrics.
+    /// Builds the status page, which shares the port of the metrics.
     fn build_status_page(&self) -> StatusPage {
         // These warning thresholds match the Prometheus alerts for certificate expiry.
         let certificates = vec![
@@ -401,6 +401,7 @@ impl OperatorBuilder {
             track_leader_gauge(self.leader_gauge.clone(), self.is_leader.clone()),
         );
         tasks.spawn("the admin listener", async move {
+            let admin = admin.into_make_service_with_connect_info::<SocketAddr>();
             if let Err(error) = axum::serve(listener, admin).await {
                 warn!(error = format_error_chain(&error), "the admin listener failed");
             }

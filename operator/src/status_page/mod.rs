@@ -3,9 +3,16 @@
 
 pub(crate) mod service_graph;
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use axum::{Router, response::IntoResponse, routing::get};
+use axum::{
+    Router,
+    extract::{ConnectInfo, Request},
+    http::StatusCode,
+    middleware::{self, Next},
+    response::{IntoResponse, Response},
+    routing::get,
+};
 use crds::{
     names,
     policy::{PodCounts, RolloutPhase, SidecarPolicyStatus, conditions},
@@ -108,12 +115,13 @@ const REMEDIES: [(&str, &str, &str); 6] = [
 ];
 
 impl StatusPage {
-    /// Returns a router that serves the page at `/`, and the service graph at `/dashboard`.
+    /// Returns a router that serves the page at `/`, and the service graph at `/dashboard`. It needs the
+    /// peer's address as [`ConnectInfo`].
     pub(crate) fn router(self) -> Router {
         let cached: Mutex<Option<(Instant, String)>> = Mutex::default();
         let dashboard = Dashboard::new(self.graph.clone());
         let shared = Arc::new((self, cached));
-        dashboard.router("/dashboard").route(
+        let pages = dashboard.router("/dashboard").route(
             "/",
             get(async move || {
                 let (page, cached) = &*shared;
@@ -124,7 +132,8 @@ impl StatusPage {
                 };
                 (document::response_headers(), text.1.clone()).into_response()
             }),
-        )
+        );
+        pages.route_layer(middleware::from_fn(require_loopback))
     }
 
     fn render(&self, now: Timestamp) -> String {
@@ -238,6 +247,20 @@ impl CertificateExpiry {
     }
 }
 
+/// Rejects other pods, because the pages describe every namespace. A port-forward arrives from loopback, and the
+/// API server has authorized it.
+async fn require_loopback(
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if peer.ip().to_canonical().is_loopback() {
+        return next.run(request).await;
+    }
+    let message = "the operator's pages are served only on loopback; open them with kubectl port-forward\n";
+    (StatusCode::FORBIDDEN, message).into_response()
+}
+
 fn render_policy_table(rows: &[PolicyRow]) -> Markup {
     html! {
         @if rows.is_empty() {
@@ -335,13 +358,18 @@ fn render_remedies(rows: &[PolicyRow], certificate_expiring: bool) -> Markup {
 mod tests {
     use crds::policy::SidecarPolicy;
     use serde_json::{Value, json};
+    use tower::Service;
 
     use super::*;
-    use crate::controller::testing;
+    use crate::{controller::testing, telemetry};
 
     const NOW: i64 = 1_790_000_000;
 
     fn render_page(status: &Value, expiry: i64) -> String {
+        new_page(status, expiry).render(Timestamp::from_second(NOW).unwrap())
+    }
+
+    fn new_page(status: &Value, expiry: i64) -> StatusPage {
         let index = Index::default();
         let info = testing::add_policy(&index, "shop", "data", "backends: [{addresses: ['10.0.0.1:80']}]");
         testing::add_pod(&index, "shop", "web-1", &[]);
@@ -356,15 +384,14 @@ mod tests {
             warn_before: Duration::from_secs(3_600),
         };
         certificate.expiry.set(expiry);
-        let page = StatusPage {
+        StatusPage {
             index: Arc::new(index),
             settings: testing::context().settings,
             leader_gauge: Gauge::default(),
             certificates: vec![certificate],
             replica_name: "operator-1".to_owned(),
             graph: ServiceGraph::from_fn(|| Box::pin(std::future::pending())),
-        };
-        page.render(Timestamp::from_second(NOW).unwrap())
+        }
     }
 
     fn condition(type_: &str, status: &str, message: &str) -> Value {
@@ -402,5 +429,28 @@ mod tests {
             assert!(html.contains(&format!("<dt id=\"{anchor}\">")), "{anchor}");
         }
         assert!(!html.contains("id=\"outdated\""));
+    }
+
+    #[tokio::test]
+    async fn only_loopback_peers_get_pages() {
+        let admin = telemetry::router(Some(Arc::default()), telemetry::Readiness::new(&[]));
+        let mut router = admin.merge(new_page(&json!({}), NOW).router());
+        let mut status = async |peer: &str, path: &str| {
+            let peer = ConnectInfo(SocketAddr::new(peer.parse().unwrap(), 1));
+            let request = Request::get(path).extension(peer).body(axum::body::Body::empty()).unwrap();
+            router.call(request).await.unwrap().status()
+        };
+        for path in ["/", "/dashboard", "/api/context", "/api/snapshot?namespace=shop", "/api/history"] {
+            for peer in ["10.0.0.7", "::ffff:10.0.0.7", "fd00::7"] {
+                assert_eq!(status(peer, path).await, StatusCode::FORBIDDEN, "{peer} {path}");
+            }
+        }
+        for peer in ["127.0.0.1", "::ffff:127.0.0.1", "::1"] {
+            assert_eq!(status(peer, "/").await, StatusCode::OK, "{peer}");
+            assert_eq!(status(peer, "/dashboard").await, StatusCode::OK, "{peer}");
+        }
+        for path in ["/metrics", "/healthz", "/readyz"] {
+            assert_eq!(status("10.0.0.7", path).await, StatusCode::OK, "{path}");
+        }
     }
 }

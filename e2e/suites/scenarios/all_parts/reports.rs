@@ -123,9 +123,11 @@ pub(super) async fn ensure_check_finds(ns: &Namespace, code: Option<&str>, passe
 async fn ensure_page_has_no_problem(ns: &Namespace) -> Result<()> {
     let system = Namespace { cluster: ns.cluster.clone(), name: Operator::NAMESPACE.to_owned() };
     let replica = Operator::new(&ns.cluster).pods().await?.first().context("no operator pod")?.name_any();
+    let (status, _) = system.http_get(&replica, OPERATOR_PAGE_PORT, "/").await?;
+    ensure!(status == 403, "a request from outside the pod got {status}");
     let row_start = format!(r#"<tr class="top"><th scope="row">{}/"#, ns.name);
     eventually(PROPAGATION_TIMEOUT, "the page lists the policies without problems", async || {
-        let (_, page) = system.http_get(&replica, OPERATOR_PAGE_PORT, "/").await?;
+        let page = system.forwarded_get(&replica, OPERATOR_PAGE_PORT, "/").await?;
         let rows: Vec<_> =
             page.split(&row_start).skip(1).filter_map(|rest| rest.split("</tr>").next()).collect();
         // A problem has a message in the last cell, or a link to its remedy.
