@@ -44,7 +44,7 @@ pub struct AccessLog {
     pub sample_one_in: NonZeroU32,
 
     /// Additional query parameters to redact, matched case-insensitively. Signatures, credentials, tokens,
-    /// keys and passwords are always redacted.
+    /// session IDs, tickets, keys and passwords are always redacted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_REDACTED_PARAMS), inner(length(min = 1, max = 64)), extend("x-kubernetes-list-type" = "atomic"))]
     pub redact: Vec<String>,

@@ -32,7 +32,7 @@ impl TappedSidecar {
         sidecar.write_config(&config_with_http_listeners(&[
             http_listener_yaml("quiet", quiet.port(), &[backend.address]),
             http_listener_yaml("logged", logged.port(), &[backend.address])
-                + "  accessLog: {errorsOnly: true, redact: [pin]}\n",
+                + "  accessLog: {errorsOnly: true, redact: [seat]}\n",
         ]));
         sidecar.wait_ready();
         Self { sidecar, state, quiet, logged, _backend: backend }
@@ -73,11 +73,11 @@ fn prints_redacted_requests_of_every_listener() {
     let mut tap = fixture.tap(&["--path", "/api", "--status", "200-299"]);
     let mut lines = BufReader::new(tap.stdout.take().unwrap()).lines();
     for (address, listener, expected) in [
-        (fixture.quiet, "quiet", "/api?token=REDACTED&pin=2"),
-        (fixture.logged, "logged", "/api?token=REDACTED&pin=REDACTED"),
+        (fixture.quiet, "quiet", "/api?token=REDACTED&seat=2"),
+        (fixture.logged, "logged", "/api?token=REDACTED&seat=REDACTED"),
     ] {
         get(address, "/other").unwrap();
-        get(address, "/api?token=1&pin=2").unwrap();
+        get(address, "/api?token=1&seat=2").unwrap();
         let line: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
         assert_eq!((&line["listener"], &line["path"]), (&listener.into(), &expected.into()));
         line["time"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap();

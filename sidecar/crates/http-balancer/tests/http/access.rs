@@ -316,6 +316,7 @@ fn request_with_secrets() -> impl Strategy<Value = String> {
         "AWSAccessKeyId",
         "access_token",
         "ticket",
+        "voucher",
     ]);
     let header = prop::sample::select(vec![
         "Authorization: AWS4-HMAC-SHA256 Credential=",
@@ -350,7 +351,7 @@ proptest! {
         runtime.block_on(async {
             let backend = MockBackend::named("a").await;
             for format in ["Json", "Text"] {
-                let sidecar = start_with_access_log(json!({"format": format, "redact": ["Ticket"]}), &backend).await;
+                let sidecar = start_with_access_log(json!({"format": format, "redact": ["Voucher"]}), &backend).await;
                 let mut client = sidecar.client().await;
                 for request in &requests {
                     client.send(request).await;

@@ -18,7 +18,7 @@ use crate::filters::trace::TraceContext;
 const SECRET_VALUE: &[u8] = b"5ecret-5ecret-5ecret";
 
 /// An extra secret parameter, as configured on a listener.
-const CUSTOM_SECRET_PARAM: &str = "Ticket";
+const CUSTOM_SECRET_PARAM: &str = "Voucher";
 
 /// Checks that a secret query value is always redacted, however its name is encoded, and that a path without
 /// secrets is logged unchanged. The first four input bytes select the parameter, its encoding, the preceding

@@ -1,12 +1,29 @@
-//! Redacts the values of secret query parameters before a path is logged.
+//! Redacts the values of secret parameters before a path is logged.
 
-use memchr::{memchr, memchr2};
+use memchr::{memchr, memchr2, memchr3};
 
 const REDACTED: &[u8] = b"REDACTED";
 
 /// Words that mark a secret only as the whole name. Names are compared in lowercase and without punctuation, so
 /// that `api_key`, `api-key` and `apiKey` are the same.
-pub(super) const SECRET_NAMES: &[&str] = &["auth", "bearer", "code", "key", "otp", "pass", "sig", "totp"];
+pub(super) const SECRET_NAMES: &[&str] = &[
+    "auth",
+    "bearer",
+    "code",
+    "connectsid",
+    "key",
+    "otp",
+    "pass",
+    "pin",
+    "pw",
+    "sess",
+    "sessid",
+    "sid",
+    "sig",
+    "ssid",
+    "tgt",
+    "totp",
+];
 
 /// Words that mark a secret at the end of a name, as in `private_token` and `X-Amz-Signature`.
 pub(super) const SECRET_SUFFIXES: &[&str] = &[
@@ -19,10 +36,13 @@ pub(super) const SECRET_SUFFIXES: &[&str] = &[
     "authkey",
     "authorization",
     "authorizationcode",
+    "cookie",
     "credential",
     "credentials",
     "customerkey",
+    "csrf",
     "devicecode",
+    "encryptionkey",
     "hmac",
     "jwt",
     "passcode",
@@ -30,6 +50,7 @@ pub(super) const SECRET_SUFFIXES: &[&str] = &[
     "passwd",
     "password",
     "passwordconfirmation",
+    "phpsessid",
     "privatekey",
     "pwd",
     "samlart",
@@ -37,13 +58,17 @@ pub(super) const SECRET_SUFFIXES: &[&str] = &[
     "samlresponse",
     "secret",
     "secretkey",
+    "session",
     "sessionid",
     "sessionkey",
+    "sesskey",
     "signature",
     "subscriptionkey",
+    "ticket",
     "token",
     "tokenhint",
     "verifier",
+    "xsrf",
 ];
 
 /// The endings of pagination cursors, which grant no access.
@@ -65,13 +90,16 @@ impl QueryRedactor {
     }
 
     /// Passes the redacted path to `emit` in segments. Everything from a secret's name up to the next `&` is
-    /// redacted.
+    /// redacted. A path parameter, such as `;jsessionid=`, is redacted up to the query.
     pub(super) fn write_redacted<'a>(&self, path: &'a [u8], mut emit: impl FnMut(&'a [u8])) {
-        let Some(query) = memchr2(b'?', b'#', path).map(|at| at + 1) else { return emit(path) };
-        emit(&path[..query]);
-        let mut rest = &path[query..];
+        let Some(start) = memchr3(b';', b'?', b'#', path) else { return emit(path) };
+        emit(&path[..=start]);
+        let mut rest = &path[start + 1..];
+        let mut is_in_query = path[start] != b';';
         loop {
-            let end = memchr(b'&', rest).unwrap_or(rest.len());
+            let end = if is_in_query { memchr(b'&', rest) } else { memchr2(b'?', b'#', rest) };
+            let end = end.unwrap_or(rest.len());
+            is_in_query = true;
             let parameter = &rest[..end];
             match self.secret_value_offset(parameter) {
                 Some(value) => {
@@ -150,7 +178,7 @@ mod tests {
 
     fn redacted(path: &str) -> String {
         let mut out = Vec::new();
-        QueryRedactor::new(&["Ticket".to_owned()])
+        QueryRedactor::new(&["Voucher".to_owned()])
             .write_redacted(path.as_bytes(), |piece| out.extend_from_slice(piece));
         String::from_utf8(out).unwrap()
     }
@@ -169,7 +197,14 @@ mod tests {
             ("/o?X%2DAmz%2dSignature=0af", "/o?X%2DAmz%2dSignature=REDACTED"),
             ("/o?a=1;Signature=0af;b=2&c=3", "/o?a=1;Signature=REDACTED&c=3"),
             ("/o?jwt=a.b.c&JWT=d&jwts=e", "/o?jwt=REDACTED&JWT=REDACTED&jwts=e"),
-            ("/o?ticket=1&tickets=2", "/o?ticket=REDACTED&tickets=2"),
+            ("/o?voucher=1&vouchers=2", "/o?voucher=REDACTED&vouchers=2"),
+            ("/o?session=1&SID=2&ticket=3", "/o?session=REDACTED&SID=REDACTED&ticket=REDACTED"),
+            ("/o?PHPSESSID=1&_app_session=2", "/o?PHPSESSID=REDACTED&_app_session=REDACTED"),
+            ("/o?proxyTicket=1&_csrf=2", "/o?proxyTicket=REDACTED&_csrf=REDACTED"),
+            ("/o?sessions=1&addressId=2&tickets=3", "/o?sessions=1&addressId=2&tickets=3"),
+            ("/o?processId=1&access_id=2", "/o?processId=1&access_id=2"),
+            ("/a;v=1;jsessionid=2/b?c=3", "/a;v=1;jsessionid=REDACTED?c=3"),
+            ("/a;v=1/key=2?c=3", "/a;v=1/key=2?c=3"),
             ("/token=1/key=2", "/token=1/key=2"),
         ] {
             assert_eq!(redacted(path), expected);
