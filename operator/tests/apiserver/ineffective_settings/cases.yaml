@@ -63,7 +63,7 @@ both:
   - ['retry.grpcCodes matches[0].method', {retry: {attempts: 0, grpcCodes: [UNAVAILABLE]}, matches: [{method: GET, grpcMethod: A}]}]
   - [sessionPersistence.cookieConfig, {sessionPersistence: {type: Header, absoluteTimeout: 1h, cookieConfig: {lifetimeType: Permanent}}}]
   auth:
-  - [allow jwt, {external: {url: 'http://a'}, allow: [{names: [a]}], jwt: null}]
+  - ['', {external: {url: 'http://a'}}]
   tcp:
   - ['', {protocol: Postgres, health: {postgres: {}}, rebalance: {}, onBackendDown: Close, backendLimits: {maxConnections: 1, maxQueued: 1}}]
   - [rebalance health.postgres, {rebalance: null, health: {postgres: null}}]

@@ -10,6 +10,7 @@ mod blocked_parts;
 mod cache;
 mod common;
 mod diagnose;
+mod empty_guards;
 mod field_scope;
 mod file_items;
 mod ineffective;

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::{
     Problem,
+    empty_guards::find_empty_guards,
     lines::LineIndex,
     string_formats::{DURATION_PATTERN, validator_for},
     unknown,
@@ -47,6 +48,7 @@ impl SchemaFindings {
         let is_handwritten = value.get("policy").is_none_or(Value::is_null);
         let mut checker = SchemaChecker { text, is_handwritten, findings: Self::default() };
         schema_check::check(root, value, checker.dialect(), &mut checker);
+        checker.report_empty_guards(root, value);
         checker.findings
     }
 }
@@ -153,6 +155,24 @@ impl Reporter for SchemaChecker<'_> {
 impl SchemaChecker<'_> {
     fn dialect(&self) -> SchemaDialect {
         SchemaDialect::JsonSchema { checks_upper_bounds: self.is_handwritten }
+    }
+
+    /// Reports the empty guards that the schema accepts.
+    fn report_empty_guards(&mut self, root: &Value, config: &Value) {
+        let is_handwritten = self.is_handwritten;
+        let sections = config.as_object().into_iter().flatten();
+        let sections = sections.filter(|(name, _)| root["properties"].get(name).is_some());
+        for path in sections.flat_map(|(name, section)| find_empty_guards(name, section, is_handwritten)) {
+            let mut reported = self.findings.problems.iter().chain(&self.findings.unknown_fields);
+            let contains_guard = |problem: &Problem| {
+                path.strip_prefix(&problem.path)
+                    .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+            };
+            if !reported.any(contains_guard) {
+                let message = "the setting is empty, so it would restrict nothing".to_owned();
+                self.report(&path, message, crds::empty_settings::remedy(&path));
+            }
+        }
     }
 
     fn report_newer(&mut self, path: &str, what: &str) {

@@ -114,7 +114,7 @@ impl Validator {
         let mut warnings = findings.custom_fields;
         warnings.extend(findings.unknown_fields.iter().take(schema_check::MAX_PROBLEMS).cloned());
         warnings.extend(template_errors);
-        warnings.extend(warn_about_empty_settings(value));
+        warnings.extend(warn_about_empty_features(value));
         // A policy's status has these warnings, with the paths that its author wrote.
         if config.policy.is_none() {
             warnings.extend(find_ineffective_settings(&config));
@@ -147,15 +147,11 @@ impl Validator {
     }
 }
 
-/// Applies the checks for a policy's spec, whose settings have the same paths.
-fn warn_about_empty_settings(config: Value) -> Vec<Problem> {
+/// Applies the check for a policy's spec, whose settings have the same paths.
+fn warn_about_empty_features(config: Value) -> Vec<Problem> {
     let policy = Value::from_iter([("spec", config)]);
-    let restrictions = empty_settings::find(&policy).into_iter().map(|path| {
-        let field = path.trim_start_matches("spec.");
-        Problem::for_field(field, "the key is empty, so it restricts nothing", empty_settings::remedy(field))
-    });
     let features = empty_settings::find_features(&policy, &policy).into_iter();
-    restrictions.chain(features.map(|path| empty_feature_warning(path.trim_start_matches("spec.")))).collect()
+    features.map(|path| empty_feature_warning(path.trim_start_matches("spec."))).collect()
 }
 
 fn decode_config_file(bytes: &[u8]) -> Result<String, InvalidConfig> {
@@ -229,19 +225,33 @@ mod tests {
     }
 
     #[test]
-    fn empty_security_setting_loads_with_warning() {
-        let text = "http:
-- name: web
-  port: 8000
-  authentication:
-  accessLog:
-  sites: [{name: main, backends: [{addresses: ['10.0.0.1:80']}]}]
-";
+    fn empty_guard_is_rejected_and_empty_feature_only_warns() {
         let validator = Validator::new(([127, 0, 0, 1], 15470).into());
-        let warnings = validator.validate(text.as_bytes()).unwrap().warnings;
-        assert_eq!(warnings.len(), 2, "{warnings:?}");
-        assert!(warnings[0].to_string().contains("http[0].authentication: the key is empty"), "{warnings:?}");
-        assert!(warnings[1].remedy.contains("accessLog: {}"), "{warnings:?}");
+        let validate = |line: &str| {
+            let sites = "sites: [{name: main, backends: [{addresses: ['10.0.0.1:80']}]}]";
+            validator.validate(format!("http:\n- name: web\n  port: 8000\n  {line}\n  {sites}\n").as_bytes())
+        };
+        for (line, path) in [
+            ("authentication:", "authentication"),
+            ("authentication: {apiKeys: {file: /k}, allow: []}", "authentication.allow"),
+            (
+                "authentication: {apiKeys: {file: /k}, public: [{method: GET, path: {}}]}",
+                "authentication.public[0].path",
+            ),
+            ("tls: {selfSigned: {hosts: [a]}, clientCa: }", "tls.clientCa"),
+            ("routes: []", "routes"),
+        ] {
+            let problems = validate(line).unwrap_err().problems;
+            let found: Vec<_> = problems.iter().map(|problem| (problem.line, problem.path.clone())).collect();
+            assert_eq!(found, [(Some(4), format!("http[0].{path}"))], "{line}");
+            assert_eq!(problems[0].remedy, "set or remove this key");
+        }
+        assert!(validate("authentication: {apiKeys: {file: /k}, public: []}").is_ok());
+        let warnings = validate("accessLog:").unwrap().warnings;
+        assert!(
+            matches!(&warnings[..], [warning] if warning.remedy.contains("accessLog: {}")),
+            "{warnings:?}"
+        );
     }
 
     #[test]
