@@ -94,9 +94,9 @@ webhook:
   annotations: {}
 
 admissionPolicy:
-  # Create a ValidatingAdmissionPolicy that rejects opted-in pods that have no sidecar. If `false`, another mutating
-  # webhook can remove the sidecar unnoticed, and a pod may start without the `fsGroup` or `shareProcessNamespace` that
-  # its policy requires.
+  # Create ValidatingAdmissionPolicies that reject opted-in pods that have no sidecar, and policies that lose a guard by
+  # mistake. If `false`, another mutating webhook can remove the sidecar unnoticed, a pod may start without the `fsGroup`
+  # or `shareProcessNamespace` that its policy requires, and an empty `authentication:` can open a listener.
   enabled: true
 
 certificates:

@@ -5,17 +5,22 @@
 
 use serde_json::Value;
 
-/// The settings that allow more when they are unset, by the path of their object. Paths pass through lists.
-pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 26] = [
+/// The settings that allow more when they are unset or an empty list, by the path of their object. Paths pass
+/// through lists. The chart's `guardpolicy.yaml` repeats the names.
+pub const SECURITY_SETTINGS: [(&str, &[&str]); 31] = [
     ("spec", &["capture", "mesh"]),
     ("spec.awsCredentials", &["sessionPolicy"]),
     ("spec.defaults.http", &["maxBodySize", "rateLimits"]),
-    ("spec.http", &["authentication", "maxBodySize", "rateLimits", "tls", "trustedProxies"]),
+    ("spec.http", &["authentication", "maxBodySize", "rateLimits", "routes", "tls", "trustedProxies"]),
     ("spec.http.authentication", &["allow"]),
     ("spec.http.authentication.allow", &["claims", "names"]),
+    ("spec.http.authentication.jwt", &["algorithms"]),
     ("spec.http.authentication.public", &["method", "path"]),
     ("spec.http.authentication.public.path", &["value"]),
     ("spec.http.cache", &["immutable"]),
+    ("spec.http.routes", &["matches"]),
+    ("spec.http.routes.matches", &["grpcMethod", "headers", "method", "path", "queryParams"]),
+    ("spec.http.routes.matches.path", &["value"]),
     ("spec.http.sites", &["tls"]),
     ("spec.http.sites.tls", &["caSecret", "identity"]),
     ("spec.http.sites.tls.identity", &["accounts"]),
@@ -24,10 +29,11 @@ pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 26] = [
     ("spec.mesh.allow", &["ports", "requests"]),
     ("spec.mesh.allow.requests", &["grpcMethod", "method", "path"]),
     ("spec.mesh.allow.requests.grpcMethod", &["method"]),
+    ("spec.mesh.allow.requests.path", &["value"]),
     ("spec.mesh.open", &["to"]),
     ("spec.s3", &["caSecret", "credentialsSecret", "endpoint"]),
     ("spec.s3.cache", &["immutable"]),
-    ("spec.tcp", &["backendTls", "tls"]),
+    ("spec.tcp", &["backendTls", "routes", "tls"]),
     ("spec.tcp.backendTls", &["caSecret", "identity"]),
     ("spec.tcp.backendTls.identity", &["accounts"]),
     ("spec.tcp.health", &["tls"]),
@@ -87,19 +93,19 @@ const KEYS_WITH_DEFAULTS: [&str; 19] = [
     "tracing",
 ];
 
-/// Returns the paths, such as `spec.http[0].tls`, of the security settings that are null in `manifest`.
+/// Returns the paths, such as `spec.http[0].tls`, of the security settings that are empty in `manifest`.
 pub fn find(manifest: &Value) -> Vec<String> {
     find_still_unset(manifest, manifest)
 }
 
 /// Like [`find`], but omits the settings that the `current` policy has since set, and removed list items.
 pub fn find_still_unset(manifest: &Value, current: &Value) -> Vec<String> {
-    find_nulls(&SECURITY_SETTINGS, manifest, current)
+    find_empty(&SECURITY_SETTINGS, manifest, current)
 }
 
 /// Like [`find_still_unset`], for the keys that turn on a feature, such as `spec.kv`.
 pub fn find_features(manifest: &Value, current: &Value) -> Vec<String> {
-    find_nulls(&FEATURE_SETTINGS, manifest, current)
+    find_empty(&FEATURE_SETTINGS, manifest, current)
 }
 
 /// Returns the fix for the empty key at `path`.
@@ -110,7 +116,7 @@ pub fn remedy(path: &str) -> String {
     }
 }
 
-fn find_nulls(settings: &[(&str, &[&str])], manifest: &Value, current: &Value) -> Vec<String> {
+fn find_empty(settings: &[(&str, &[&str])], manifest: &Value, current: &Value) -> Vec<String> {
     let mut found = Vec::new();
     for &(object, names) in settings {
         for name in names {
@@ -121,9 +127,13 @@ fn find_nulls(settings: &[(&str, &[&str])], manifest: &Value, current: &Value) -
     found
 }
 
+fn is_empty(value: &Value) -> bool {
+    value.is_null() || value.as_array().is_some_and(Vec::is_empty)
+}
+
 fn collect(manifest: &Value, current: &Value, steps: &[&str], path: &str, found: &mut Vec<String>) {
     match (manifest, steps) {
-        (Value::Null, []) if current.is_null() || current.as_array().is_some_and(Vec::is_empty) => {
+        (_, []) if is_empty(manifest) && is_empty(current) => {
             found.push(path.trim_start_matches('.').to_owned());
         }
         (Value::Object(fields), [name, rest @ ..]) => {

@@ -1,7 +1,7 @@
 //! Makes the API server reject [empty security settings](crate::empty_settings).
 //!
 //! CEL cannot do that, because it treats a null field as absent. The API server checks a null against only
-//! `type` and `enum`, so null is the one value that passes `not: {}`. Stored nulls block neither status updates
+//! `type` and `enum`, so null is the one value that passes `not: {}`. Stored ones block neither status updates
 //! nor edits outside their object, because unchanged values are not validated again.
 
 use serde_json::{Value, json};
@@ -16,8 +16,12 @@ pub(super) fn reject_empty_security_settings(schema: &mut Value) {
         // Only a cluster policy has `defaults`.
         let Some(object) = path.split('.').try_fold(&mut *schema, nested_object) else { continue };
         for name in names {
+            let setting = &mut object["properties"][name];
             // Otherwise, the API server drops the null before it validates the policy.
-            object["properties"][name]["nullable"] = true.into();
+            setting["nullable"] = true.into();
+            if setting["type"] == "array" {
+                setting["minItems"] = 1.into();
+            }
         }
         object["allOf"] = names.iter().map(|name| absent_or_not_null(name)).collect();
     }

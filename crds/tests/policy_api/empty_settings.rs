@@ -1,4 +1,4 @@
-//! The API server rejects new nulls in security settings, and accepts all others.
+//! The API server rejects new nulls and empty lists in security settings, and accepts all others.
 
 use std::time::Duration;
 
@@ -34,6 +34,7 @@ const REJECTED: &str = "capture mesh mesh.mode mesh.allow mesh.allow[0].ports me
     http[0].authentication http[0].authentication.allow http[0].authentication.allow[0].claims
     http[0].authentication.allow[0].names http[0].authentication.public[0].method http[0].authentication.public[0].path
     http[0].authentication.public[0].path.value http[0].maxBodySize http[0].rateLimits http[0].trustedProxies
+    http[0].routes tcp[0].routes
     http[0].tls http[0].tls.clientCa http[0].tls.identity http[0].sites[0].tls http[0].sites[0].tls.caSecret
     http[0].sites[0].tls.identity http[0].sites[0].tls.identity.accounts tcp[0].tls tcp[0].tls.clientCa
     tcp[0].tls.identity tcp[0].backendTls tcp[0].backendTls.caSecret tcp[0].backendTls.identity
@@ -42,12 +43,16 @@ const REJECTED: &str = "capture mesh mesh.mode mesh.allow mesh.allow[0].ports me
 const ACCEPTED: &str = "kv podSelector mesh.open http[0].cache http[0].health http[0].authentication.public";
 
 fn policy_with_null(kind: &ApiResource, name: &str, path: &str) -> Result<DynamicObject> {
+    policy_with(kind, name, path, Value::Null)
+}
+
+fn policy_with(kind: &ApiResource, name: &str, path: &str, value: Value) -> Result<DynamicObject> {
     let mut spec: Value = serde_yaml::from_str(SPEC)?;
     let field = path.split('.').fold(&mut spec, |value, step| match step.strip_suffix("[0]") {
         Some(list) => &mut value[list][0],
         None => &mut value[step],
     });
-    *field = Value::Null;
+    *field = value;
     Ok(DynamicObject::new(name, kind).data(json!({"spec": spec})))
 }
 
@@ -67,6 +72,17 @@ async fn rejects_only_nulls_that_lift_restrictions() -> Result<()> {
             ensure!(
                 error.to_string().contains(&format!("spec.{path}: Unsupported value")),
                 "{path}: {error}"
+            );
+            assert_eq!(empty_settings::find(&policy.data), [format!("spec.{path}")]);
+        }
+        for path in
+            ["mesh.allow", "mesh.allow[0].ports", "http[0].authentication.allow", "http[0].rateLimits"]
+        {
+            let policy = policy_with(kind, "empty", path, json!([]))?;
+            let error = api.create(&dry_run, &policy).await.err().context(format!("accepted {path}: []"))?;
+            ensure!(
+                error.to_string().contains(&format!("spec.{path} in body should have at least 1")),
+                "{error}"
             );
             assert_eq!(empty_settings::find(&policy.data), [format!("spec.{path}")]);
         }
@@ -90,7 +106,8 @@ async fn stored_null_survives_upgrade_and_patches() -> Result<()> {
 
     // Like the CRDs of earlier versions, this one accepts nulls.
     crds.patch("sidecarpolicies.sidecar.io", &apply, &Patch::Apply(offline_policy_crd()?)).await?;
-    let stored = policy_with_null(&kind, "stored", "http[0].authentication")?;
+    let mut stored = policy_with_null(&kind, "stored", "http[0].authentication")?;
+    stored.data["spec"]["http"][0]["rateLimits"] = json!([]);
     eventually(timeout, "the policy is stored", async || {
         Ok(Some(policies.patch("stored", &apply, &Patch::Apply(&stored)).await?))
     })
@@ -110,7 +127,10 @@ async fn stored_null_survives_upgrade_and_patches() -> Result<()> {
         policies.patch("stored", &PatchParams::default(), &Patch::Merge(json!({"spec": spec}))).await?;
     }
     let policy = policies.get("stored").await?;
-    assert_eq!(empty_settings::find(&policy.data), ["spec.http[0].authentication"]);
+    assert_eq!(
+        empty_settings::find(&policy.data),
+        ["spec.http[0].authentication", "spec.http[0].rateLimits"]
+    );
     assert_eq!(policy.try_parse::<SidecarPolicy>()?.spec.mesh, None);
     Ok(())
 }

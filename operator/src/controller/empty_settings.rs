@@ -1,7 +1,7 @@
 //! Reports security settings that the last `kubectl apply` left empty.
 //!
-//! The API server rejects them if it sees them. Client-side apply drops them first, and only its annotation
-//! shows what the manifest said.
+//! The CRDs and the chart's admission policy reject them, so this finds those that were applied without either.
+//! Client-side apply drops a null, and only its annotation shows what the manifest said.
 
 use crds::{
     empty_settings::{find_still_unset, remedy},
@@ -34,7 +34,7 @@ pub(super) fn with_empty_settings(updates: &ConditionUpdates, info: &PolicyInfo)
 }
 
 fn find_in_last_applied(policy: &SidecarPolicy) -> Option<Vec<String>> {
-    let text = policy.annotations().get(LAST_APPLIED_ANNOTATION).filter(|text| text.contains("null"))?;
+    let text = policy.annotations().get(LAST_APPLIED_ANNOTATION)?;
     let manifest: Value = serde_json::from_str(text).ok()?;
     Some(find_still_unset(&manifest, &serde_json::to_value(policy).ok()?))
 }

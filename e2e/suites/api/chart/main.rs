@@ -2,6 +2,7 @@
 //! server handles the chart's objects.
 
 mod admission;
+mod guards;
 
 use std::{fs, time::Duration};
 
