@@ -27,7 +27,7 @@ use sidecar_base::{
     clock::now,
     housekeeping::record_activity,
     problem::Problem,
-    watched_file::{FileMonitor, StableReader},
+    watched_file::{FileMonitor, POLLS_UNTIL_BROKEN, StableReader},
 };
 use sidecar_net::{
     dns::DnsResolver,
@@ -193,6 +193,7 @@ impl IdentityManager {
         let mut schedule = RenewalSchedule::default();
         let mut monitor = FileMonitor::for_injected_files();
         let mut last_error = LastLoggedError::default();
+        let mut failed_polls: u8 = 0;
         loop {
             let is_tick = tokio::select! {
                 () = monitor.tick() => true,
@@ -203,7 +204,15 @@ impl IdentityManager {
                 || monitor.needs_poll(self.0.paths().cloned().collect()).await
                 || self.0.identity.current().is_some_and(|current| current.has_expired_root())
             {
-                self.reload_files(&mut last_error).await;
+                let has_failed = self.reload_files(&mut last_error).await;
+                failed_polls = if has_failed { failed_polls.saturating_add(1) } else { 0 };
+                if failed_polls >= POLLS_UNTIL_BROKEN {
+                    let shared = Arc::clone(&self.0);
+                    let _ = spawn_blocking(move || shared.identity.revoke_unlisted_cas(shared.files.paths()))
+                        .await;
+                } else if has_failed {
+                    monitor.poll_again();
+                }
             }
             let IdentityRequirement { needed_since: Some(since), settings, .. } =
                 requirement.borrow_and_update().clone()
@@ -240,12 +249,13 @@ impl IdentityManager {
         }
     }
 
-    /// Loads any changes to the identity files, without blocking other tasks.
-    async fn reload_files(&self, last_error: &mut LastLoggedError) {
+    /// Loads any changes to the identity files, without blocking other tasks. Returns `true` if they are invalid.
+    async fn reload_files(&self, last_error: &mut LastLoggedError) -> bool {
         let shared = Arc::clone(&self.0);
         let Ok(Some(refreshed)) = spawn_blocking(move || shared.reload_unless_being_written()).await else {
-            return;
+            return false;
         };
+        let has_failed = refreshed.is_err();
         match refreshed {
             Ok(false) => {}
             Ok(true) => {
@@ -260,6 +270,7 @@ impl IdentityManager {
             }
             Err(error) => last_error.log(&error.into(), has_certificate(&self.0.identity)),
         }
+        has_failed
     }
 
     async fn renew(&self, settings: Option<&config::Identity>) -> Result<(), CertificateIssuanceError> {

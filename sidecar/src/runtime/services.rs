@@ -215,7 +215,7 @@ impl Services {
         problems.extend(memory.into_iter().chain(throttling).chain(certificates));
         problems.extend(self.files.problems());
         problems.extend(sidecar_base::watched_file::reload_failures().iter().map(|failure| {
-            let problem = failure.problem.clone().with_context("the previous contents stay in use");
+            let problem = failure.problem.clone().with_context("the file is broken");
             let problem = problem.into_status(Code::FileOutdated, format!("file {}", failure.path));
             SidecarProblem { severity: Severity::Warning, ..problem }
         }));

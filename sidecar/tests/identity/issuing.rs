@@ -26,7 +26,7 @@ use rustls::{
 };
 use sidecar::identity::{IdentityManager, IdentityPaths};
 use sidecar_net::{dns::SystemDns, tls::WorkloadIdentity};
-use testkit::{ca::TestCa, with_step_timeout};
+use testkit::{ca::TestCa, wait_until, with_step_timeout};
 use tokio::{net::TcpListener, time::interval};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
@@ -187,6 +187,21 @@ async fn issued_certificate_survives_restart_without_issuer() {
         0,
         "the issuer should not be contacted"
     );
+}
+
+#[tokio::test]
+async fn broken_bundle_revokes_only_unlisted_cas() {
+    let [kept, revoked] = ["kept", "revoked"].map(TestCa::named);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let bundle = temp_dir.path().join(IDENTITY_BUNDLE);
+    fs::write(&bundle, format!("{}{}", kept.pem, revoked.pem)).unwrap();
+    let fixture = IdentityFixture::start(temp_dir.path());
+    let trusts = |count| fixture.identity.current().is_some_and(|current| current.roots().len() == count);
+    wait_until("both CAs are trusted", || trusts(2)).await;
+    fs::write(&bundle, format!("-----BEGIN CERTIFICATE-----\n{}", kept.pem)).unwrap();
+    wait_until("one CA is revoked", || trusts(1)).await;
+    fs::write(&bundle, "").unwrap();
+    wait_until("the last CA is revoked", || trusts(0)).await;
 }
 
 #[tokio::test]

@@ -124,19 +124,18 @@ fn deleted_configuration_is_reported_until_it_is_restored() {
 #[test]
 fn failed_handshakes_are_blamed_on_certificate_while_it_is_expired() {
     let key = rcgen::KeyPair::generate().unwrap();
-    let file = tempfile::NamedTempFile::new().unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
     let issue = |last_year| {
         let mut parameters = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
         parameters.not_after = rcgen::date_time_ymd(last_year, 1, 1);
-        std::fs::write(file.path(), parameters.self_signed(&key).unwrap().pem() + &key.serialize_pem())
-            .unwrap();
+        std::fs::write(&file, parameters.self_signed(&key).unwrap().pem() + &key.serialize_pem()).unwrap();
     };
     let backend = Backend::start("one");
     for kind in ["http", "tcp"] {
         issue(2020);
         let sidecar = Sidecar::with_config(|port| {
             let sites = json!([{"name": "s", "backends": [{"addresses": [backend.address]}]}]);
-            let tls = json!({"certificateFile": file.path(), "keyFile": file.path()});
+            let tls = json!({"certificateFile": file.to_str(), "keyFile": file.to_str()});
             json!({kind: [{"name": "web", "port": port, "sites": sites, "tls": tls}]}).to_string()
         });
         let wait_for_only = |code: Code| {

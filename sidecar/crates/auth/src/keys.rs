@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sidecar_base::{
     problem::Problem,
-    watched_file::{self, FileContent, WatchedFile, sha256_digest},
+    watched_file::{self, FileContent, WatchedFile, entry_lines, sha256_digest},
     weak_map::WeakMap,
 };
 use subtle::ConstantTimeEq;
@@ -49,7 +49,7 @@ impl ApiKeyFiles {
                     tracing::info!(file = file.path(), keys = keys.0.len(), "reloaded API keys");
                 }
                 Some(Err(error)) => {
-                    tracing::error!(%error, "failed to reload API keys; keeping the previous ones");
+                    tracing::error!(%error, "the API key file is broken; only its valid lines count");
                 }
             }
         }
@@ -61,41 +61,39 @@ impl FileContent for ApiKeyTable {
 
     /// Parses a key file. Errors never contain a key.
     fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem> {
-        const FORMAT_HINT: &str = "write a name, a space and a key";
-        let text = std::str::from_utf8(bytes);
-        let text = text.map_err(|_| {
-            Problem::new(format!("{path} is not UTF-8"), format!("{FORMAT_HINT} on each line"))
-        })?;
-        let mut keys = Vec::new();
-        for (index, line) in text.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let line_number = index + 1;
-            let mut words = line.split_ascii_whitespace();
-            let (Some(name), Some(key), None) = (words.next(), words.next(), words.next()) else {
-                return Err(Problem::new(
-                    format!("line {line_number} of {path} is not a name and a key"),
-                    FORMAT_HINT,
-                ));
-            };
-            if key.len() < MIN_KEY_LEN {
-                let message = format!("the key on line {line_number} of {path} is too short");
-                return Err(Problem::new(message, format!("use at least {MIN_KEY_LEN} characters")));
-            }
-            if keys.len() == MAX_KEYS {
-                let message = format!("{path} has more than {MAX_KEYS} keys");
-                return Err(Problem::new(message, "split it across several listeners"));
-            }
-            keys.push((name.to_owned(), sha256_digest(key.as_bytes())));
+        let keys = parse_lines(path, bytes).collect::<Result<Vec<_>, _>>()?;
+        if keys.len() > MAX_KEYS {
+            let message = format!("{path} has more than {MAX_KEYS} keys");
+            return Err(Problem::new(message, "split it across several listeners"));
         }
         if keys.is_empty() {
-            let message = format!("{path} has no keys, so every client would be rejected");
+            let message = format!("{path} has no keys, so it admits nobody");
             return Err(Problem::new(message, "add a line with a name, a space and a key"));
         }
         Ok(Self(keys))
     }
+
+    fn salvage(bytes: &[u8]) -> Option<Self> {
+        Some(Self(parse_lines("", bytes).flatten().take(MAX_KEYS).collect()))
+    }
+}
+
+/// Returns the name and key digest on each line that is neither empty nor a comment.
+fn parse_lines(path: &str, bytes: &[u8]) -> impl Iterator<Item = Result<(String, [u8; 32]), Problem>> {
+    const FORMAT_HINT: &str = "write a name, a space and a key";
+    entry_lines(path, bytes).map(move |line| {
+        let (line_number, line) = line?;
+        let mut words = line.split_ascii_whitespace();
+        let (Some(name), Some(key), None) = (words.next(), words.next(), words.next()) else {
+            let message = format!("line {line_number} of {path} is not a name and a key");
+            return Err(Problem::new(message, FORMAT_HINT));
+        };
+        if key.len() < MIN_KEY_LEN {
+            let message = format!("the key on line {line_number} of {path} is too short");
+            return Err(Problem::new(message, format!("use at least {MIN_KEY_LEN} characters")));
+        }
+        Ok((name.to_owned(), sha256_digest(key.as_bytes())))
+    })
 }
 
 impl ApiKeyTable {
@@ -139,29 +137,26 @@ mod tests {
     }
 
     #[test]
-    fn reloads_only_valid_files() {
-        let file = tempfile::NamedTempFile::new().unwrap();
+    fn broken_file_admits_only_its_valid_lines() {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let files = ApiKeyFiles::default();
-        let client_name =
-            |loaded: &ApiKeyFile, key: &str| loaded.current().client_name(key.as_bytes()).map(str::to_owned);
-        fs::write(file.path(), "spark 0123456789abcdef\n").unwrap();
-        let loaded = files.load(file.path().to_str().unwrap()).unwrap();
-        assert_eq!(client_name(&loaded, "0123456789abcdef").as_deref(), Some("spark"));
-        for invalid in ["", "ci\n"] {
-            fs::write(file.path(), invalid).unwrap();
+        fs::write(&path, "spark 0123456789abcdef\nci fedcba9876543210\n").unwrap();
+        let loaded = files.load(path.to_str().unwrap()).unwrap();
+        let admitted = || {
+            [b"0123456789abcdef", b"fedcba9876543210"].map(|key| loaded.current().client_name(key).is_some())
+        };
+        for (text, expected) in [
+            (&b"new short\n\xff\nci fedcba9876543210\n"[..], [false, true]),
+            (b"# ci fedcba9876543210\n", [false, false]),
+        ] {
+            let before = admitted();
+            fs::write(&path, text).unwrap();
+            for _ in 0..watched_file::POLLS_UNTIL_BROKEN {
+                files.refresh();
+                assert_eq!(admitted(), before, "the file may still be incomplete");
+            }
             files.refresh();
-            files.refresh();
-            assert_eq!(client_name(&loaded, "0123456789abcdef").as_deref(), Some("spark"), "{invalid:?}");
+            assert_eq!(admitted(), expected);
         }
-        fs::write(file.path(), "ci fedcba9876543210\n").unwrap();
-        files.refresh();
-        assert_eq!(
-            client_name(&loaded, "0123456789abcdef").as_deref(),
-            Some("spark"),
-            "the file may still be incomplete"
-        );
-        files.refresh();
-        assert_eq!(client_name(&loaded, "0123456789abcdef"), None);
-        assert_eq!(client_name(&loaded, "fedcba9876543210").as_deref(), Some("ci"));
     }
 }

@@ -83,23 +83,19 @@ impl StoreSettings {
         }))
     }
 
-    /// Returns the new settings once the file of the shared key holds another valid key.
+    /// Returns the new settings once the file of the shared key has changed.
     pub(super) async fn reload_shared_key(&self) -> Option<Self> {
         let source = Arc::clone(&self.source);
         let reloaded = spawn_blocking(move || {
-            let key = source.shared_key.as_ref()?.refresh()?;
-            Some(key.and_then(|_| Self::from_source(&source)))
+            match source.shared_key.as_ref()?.refresh()? {
+                Ok(_) => tracing::info!("the shared key has changed; reconnecting to the peers"),
+                Err(error) => tracing::error!(%error, "the shared key is broken; rejecting all peers"),
+            }
+            Self::from_source(&source)
+                .inspect_err(|error| tracing::error!(%error, "failed to apply the shared key"))
+                .ok()
         });
-        match reloaded.await.ok()?? {
-            Ok(settings) => {
-                tracing::info!("the shared key has changed; reconnecting to the peers");
-                Some(settings)
-            }
-            Err(error) => {
-                tracing::warn!(%error, "keeping the previous shared key");
-                None
-            }
-        }
+        reloaded.await.ok()?
     }
 
     /// Returns the settings for the same data without peers. They hold no subscription to the peers' sources.

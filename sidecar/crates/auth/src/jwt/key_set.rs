@@ -56,6 +56,11 @@ impl FileContent for KeySet {
         };
         Self::from_json(bytes).map_err(to_problem)
     }
+
+    /// Keeps no key of malformed JSON, because it does not tell which of them were meant to be removed.
+    fn salvage(bytes: &[u8]) -> Option<Self> {
+        Some(Self::usable_keys(bytes).unwrap_or(Self(Vec::new())))
+    }
 }
 
 impl KeySet {
@@ -66,6 +71,12 @@ impl KeySet {
         }
         let keys: Vec<VerificationKey> = keys.iter().filter_map(VerificationKey::from_jwk).collect();
         if keys.is_empty() { Err(KeySetError::NoUsableKeys) } else { Ok(Self(keys)) }
+    }
+
+    /// Like [`Self::from_json`], but accepts a well-formed set with no usable keys, or too many.
+    pub(super) fn usable_keys(bytes: &[u8]) -> Option<Self> {
+        let JwksDocument { keys } = serde_json::from_slice(bytes).ok()?;
+        Some(Self(keys.iter().filter_map(VerificationKey::from_jwk).take(MAX_KEYS).collect()))
     }
 
     /// Returns the keys that may have signed a token with this `kid` and algorithm. An unknown `kid` matches

@@ -1,5 +1,5 @@
 //! Loads a key set and keeps it up to date. A file is reloaded when it changes. A URL is refetched
-//! periodically, and sooner if a token names an unknown key. An invalid set never replaces a valid one.
+//! periodically, and sooner if a token names an unknown key. A key that the set no longer has is revoked.
 
 use std::{
     fmt,
@@ -41,7 +41,7 @@ const REFETCH_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of requests that wait for a refetch. Any client can trigger the wait, so it needs a limit.
 const MAX_REFETCH_WAITERS: usize = 64;
 
-/// A key set file or URL, and its last valid key set.
+/// A key set file or URL, and its key set.
 pub(super) struct JwksSource {
     location: KeyLocation,
     /// The last key set fetched from the URL. Unused for files.
@@ -177,6 +177,7 @@ impl JwksSource {
             max_response_bytes: KeySet::MAX_BYTES as usize,
         };
         let response = remote.fetch(spec).await;
+        let published = response.as_ref().ok().and_then(|bytes| KeySet::usable_keys(bytes));
         let result = response
             .map_err(|error| {
                 Problem::new(format!("failed to fetch key set from {}: {error}", remote.url()), "")
@@ -196,7 +197,12 @@ impl JwksSource {
             }
             Err(error) => {
                 self.stats.record_failure();
-                tracing::warn!(%error, "failed to refresh key set; keeping the previous one");
+                // An outage revokes nothing, but an issuer that withdraws its last key does.
+                if let Some(keys) = published.filter(|_| self.fetched_keys.load().is_some()) {
+                    schedule.last_digest = None;
+                    self.fetched_keys.store(Some(Arc::new(keys)));
+                }
+                tracing::warn!(%error, "failed to refresh key set");
                 let delay = INITIAL_BACKOFF.saturating_mul(1 << schedule.failures.min(6)).min(MAX_BACKOFF);
                 schedule.failures += 1;
                 delay.min(self.refresh_interval)
@@ -218,7 +224,7 @@ impl JwksSource {
             }
             Some(Err(error)) => {
                 self.stats.record_failure();
-                tracing::error!(%error, "failed to reload key set; keeping the previous one");
+                tracing::error!(%error, "the key set file is broken; only its valid keys count");
             }
         }
     }
@@ -310,14 +316,14 @@ mod tests {
     fn ignores_partially_written_file() {
         let key = json!({"kty": "RSA", "n": "AQAB", "e": "AQAB"});
         let set = |count: usize| json!({ "keys": vec![&key; count] }).to_string();
-        let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(file.path(), set(1)).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        fs::write(&file, set(1)).unwrap();
         let key_sets = JwksRegistry::default();
-        let settings = json!({"file": file.path()});
+        let settings = json!({"file": file.to_str()});
         let source = key_sets.load(&serde_json::from_value(settings).unwrap()).unwrap();
         let new = set(2);
         for part in [&new[..20], &new] {
-            fs::write(file.path(), part).unwrap();
+            fs::write(&file, part).unwrap();
             key_sets.refresh();
             assert_eq!(source.current().unwrap().len(), 1);
         }

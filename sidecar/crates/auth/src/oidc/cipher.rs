@@ -69,6 +69,12 @@ impl FileContent for CookieCipher {
             result => result,
         }
     }
+
+    fn salvage(bytes: &[u8]) -> Option<Self> {
+        let lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+        let secrets = lines.filter(|line| line.len() >= MIN_SECRET_LEN).take(MAX_SECRETS);
+        Some(Self { secrets: secrets.map(CookieSecret::new).collect(), previous_secret_until: None })
+    }
 }
 
 impl CookieSecret {
@@ -124,8 +130,8 @@ impl CookieCipher {
         self.secrets.get(rotation.map_or(0, |(_, index)| index))
     }
 
-    /// Encrypts `plaintext` into a cookie value. Returns `None` if the system's random number generator
-    /// fails.
+    /// Encrypts `plaintext` into a cookie value. Returns `None` if there is no secret, or if the system's random
+    /// number generator fails.
     pub(super) fn encrypt(&self, context: &KeyContext, plaintext: &[u8]) -> Option<String> {
         let mut salt = [0; SALT_LEN];
         SystemRandom::new().fill(&mut salt).ok()?;

@@ -91,7 +91,7 @@ pub(super) fn start(
         oidc.encrypt("attempt", &if is_long { deflate(&json)? } else { json })
     });
     let (Some(attempt), Some(encrypted)) = (attempt, encrypted) else {
-        return unavailable("failed to generate random bytes");
+        return unavailable("failed to encrypt the login cookie; check the cookie secret");
     };
     let mut cookies = evict_old_attempts(oidc, request, &attempt);
     request.cookie_jar().set_attempt(

@@ -47,6 +47,10 @@ impl FileContent for Credential {
         }
         Ok(Self(value.to_owned()))
     }
+
+    fn salvage(_: &[u8]) -> Option<Self> {
+        None
+    }
 }
 
 impl OidcSecrets {
@@ -80,8 +84,8 @@ impl OidcSecrets {
         if let Some(secret) = &self.client_secret {
             reload_and_log(secret);
         }
-        if let Some(new) = reload_and_log(&self.cookie_secrets) {
-            self.cipher.store(Arc::new(new.rotated_from(&self.cipher.load())));
+        if reload_and_log(&self.cookie_secrets) {
+            self.cipher.store(Arc::new(self.cookie_secrets.current().rotated_from(&self.cipher.load())));
         }
     }
 
@@ -121,14 +125,12 @@ fn load_client_secret(settings: &Oidc) -> Result<Option<WatchedFile<Credential>>
     }
 }
 
-/// Reloads a file and logs the result. Returns the new contents if they changed and are valid.
-fn reload_and_log<T: FileContent>(file: &WatchedFile<T>) -> Option<Arc<T>> {
-    let refreshed = file.refresh()?;
-    match &refreshed {
-        Ok(_) => tracing::info!(file = file.path(), "reloaded OIDC secret"),
-        Err(error) => {
-            tracing::error!(%error, "failed to reload OIDC secret; keeping the previous one");
-        }
+/// Reloads a file and logs the result. Returns `true` if the file has changed.
+fn reload_and_log<T: FileContent>(file: &WatchedFile<T>) -> bool {
+    match file.refresh() {
+        None => return false,
+        Some(Ok(_)) => tracing::info!(file = file.path(), "reloaded OIDC secret"),
+        Some(Err(error)) => tracing::error!(%error, "failed to reload OIDC secret"),
     }
-    refreshed.ok()
+    true
 }

@@ -3,7 +3,10 @@
 use std::{collections::HashMap, str::FromStr};
 
 use bcrypt::HashParts;
-use sidecar_base::{problem::Problem, watched_file::FileContent};
+use sidecar_base::{
+    problem::Problem,
+    watched_file::{FileContent, entry_lines},
+};
 
 /// Maximum bcrypt cost. Verifying a password takes about a second at this cost, and each increment doubles
 /// the time.
@@ -19,6 +22,8 @@ const REJECTED_HASH_FORMATS: [(&str, &str); 6] = [
     ("$6$", "SHA-512"),
 ];
 
+const REMEDY: &str = "create it with `htpasswd -B`";
+
 /// Password hashes by username.
 #[derive(Debug)]
 pub(crate) struct PasswordTable(HashMap<String, String>);
@@ -28,49 +33,48 @@ impl FileContent for PasswordTable {
 
     /// Parses a password file. Errors never contain a username or hash.
     fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem> {
-        const REMEDY: &str = "create it with `htpasswd -B`";
-        let text =
-            std::str::from_utf8(bytes).map_err(|_| Problem::new(format!("{path} is not UTF-8"), REMEDY))?;
         let mut passwords = HashMap::new();
-        for (line, line_number) in text.lines().map(str::trim_end).zip(1..) {
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let line_error =
-                |detail: &str| Problem::new(format!("line {line_number} of {path} {detail}"), REMEDY);
-            let (name, hash) = line
-                .split_once(':')
-                .filter(|(name, _)| !name.is_empty() && !name.contains(char::is_control))
-                .ok_or_else(|| line_error("is not in the form name:hash"))?;
-            if let Some((_, format)) =
-                REJECTED_HASH_FORMATS.iter().find(|(prefix, _)| hash.starts_with(prefix))
-            {
-                return Err(line_error(&format!(
-                    "has a password hashed with {format}; only bcrypt is accepted"
-                )));
-            }
-            let parts = HashParts::from_str(hash).map_err(|_| {
-                line_error(
-                    "has a password in plain text, crypt or an unknown format; only bcrypt is accepted",
-                )
-            })?;
-            if parts.get_cost() > MAX_BCRYPT_COST {
-                return Err(line_error(&format!(
-                    "has a password that would take seconds to verify; the bcrypt cost must be at most {MAX_BCRYPT_COST}"
-                )));
-            }
-            if passwords.insert(name.to_owned(), hash.to_owned()).is_some() {
-                return Err(line_error("has a duplicate username"));
-            }
+        for line in entry_lines(path, bytes) {
+            let (line_number, line) = line?;
+            add_password(&mut passwords, line)
+                .map_err(|detail| Problem::new(format!("line {line_number} of {path} {detail}"), REMEDY))?;
         }
         if passwords.is_empty() {
-            return Err(Problem::new(
-                format!("{path} has no passwords, so every client would be rejected"),
-                REMEDY,
-            ));
+            return Err(Problem::new(format!("{path} has no passwords, so it admits nobody"), REMEDY));
         }
         Ok(Self(passwords))
     }
+
+    fn salvage(bytes: &[u8]) -> Option<Self> {
+        let mut passwords = HashMap::new();
+        for (_, line) in entry_lines("", bytes).flatten() {
+            let _ = add_password(&mut passwords, line);
+        }
+        Some(Self(passwords))
+    }
+}
+
+/// Adds the user on `line`. The error completes a sentence that starts with "line N".
+fn add_password(passwords: &mut HashMap<String, String>, line: &str) -> Result<(), String> {
+    let (name, hash) = line
+        .split_once(':')
+        .filter(|(name, _)| !name.is_empty() && !name.contains(char::is_control))
+        .ok_or("is not in the form name:hash")?;
+    if let Some((_, format)) = REJECTED_HASH_FORMATS.iter().find(|(prefix, _)| hash.starts_with(prefix)) {
+        return Err(format!("has a password hashed with {format}; only bcrypt is accepted"));
+    }
+    let parts = HashParts::from_str(hash)
+        .map_err(|_| "has a password in plain text, crypt or an unknown format; only bcrypt is accepted")?;
+    if parts.get_cost() > MAX_BCRYPT_COST {
+        return Err(format!(
+            "has a password that would take seconds to verify; the bcrypt cost must be at most {MAX_BCRYPT_COST}"
+        ));
+    }
+    if passwords.contains_key(name) {
+        return Err("has a duplicate username".to_owned());
+    }
+    passwords.insert(name.to_owned(), hash.to_owned());
+    Ok(())
 }
 
 impl PasswordTable {

@@ -80,7 +80,7 @@ impl PasswordFiles {
                 None => {}
                 Some(Ok(_)) => tracing::info!(file = verifier.file.path(), "reloaded password file"),
                 Some(Err(error)) => {
-                    tracing::error!(%error, "failed to reload password file; keeping the previous one");
+                    tracing::error!(%error, "the password file is broken; only its valid lines count");
                 }
             }
         }

@@ -2,8 +2,8 @@
 //! into a snapshot.
 //!
 //! Files are checked by path, because a Secret volume is updated by swapping symlinks instead of
-//! by writing. Invalid contents are logged once and never replace valid ones. A file is not read while it is
-//! being written.
+//! by writing. A file is not read while it is being written. One that stays invalid or unreadable is logged once.
+//! If it lists who is admitted, only its valid entries then count. Otherwise, its previous contents stay in use.
 
 mod monitor;
 mod notifier;
@@ -29,7 +29,7 @@ use tokio::{
 
 pub use self::{
     monitor::FileMonitor,
-    set::{ReloadErrorPolicy, ReloadFailure, WatchedFiles, reload_failures},
+    set::{POLLS_UNTIL_BROKEN, ReloadFailure, WatchedFiles, reload_failures},
     stable::{FileVersion, StableReader, open_regular_file},
 };
 use crate::problem::Problem;
@@ -53,9 +53,13 @@ pub trait FileContent: Sized {
 
     /// Parses the file's contents. `path` is only used in error messages.
     fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem>;
+
+    /// Returns the value that admits only the valid entries of a broken file. An unreadable file has no `bytes`.
+    /// Returns `None` if the file admits nobody but identifies the sidecar, so that it keeps its previous value.
+    fn salvage(bytes: &[u8]) -> Option<Self>;
 }
 
-/// A file and the last valid value that was parsed from it.
+/// A file and the value that was parsed from it.
 #[derive(Debug)]
 pub struct WatchedFile<T>(WatchedFiles<T, [u8; 32]>);
 
@@ -64,12 +68,7 @@ impl<T: FileContent> WatchedFile<T> {
     pub fn load(path: &str) -> Result<Self, Problem> {
         let bytes = read(path, T::MAX_BYTES)?;
         let value = T::parse(path, &bytes)?;
-        Ok(Self(WatchedFiles::new(
-            vec![path.to_owned()],
-            ReloadErrorPolicy::OnFirstPoll,
-            value,
-            sha256_digest(&bytes),
-        )))
+        Ok(Self(WatchedFiles::new(vec![path.to_owned()], value, sha256_digest(&bytes))))
     }
 
     pub fn path(&self) -> &str {
@@ -80,13 +79,26 @@ impl<T: FileContent> WatchedFile<T> {
         self.0.value().load()
     }
 
-    /// Polls the file, and returns the new value or the reason for keeping the previous one. Returns `None`
+    /// Polls the file, and returns the new value or the reason that it is broken. Returns `None`
     /// if the file is unchanged or still being written.
     pub fn refresh(&self) -> Option<Result<Arc<T>, Problem>> {
         let path = self.path();
         let read = || read_with_display_name(|path| path, path, T::MAX_BYTES);
-        self.0.refresh(read, |bytes| sha256_digest(bytes), |bytes| T::parse(path, &bytes))
+        let salvage = |bytes: Option<&Vec<u8>>| T::salvage(bytes.map(Vec::as_slice).unwrap_or_default());
+        self.0.refresh(read, |bytes| sha256_digest(bytes), |bytes| T::parse(path, bytes), salvage)
     }
+}
+
+/// Returns the number and trimmed text of each line that is neither empty nor a comment.
+pub fn entry_lines<'a>(
+    path: &str,
+    bytes: &'a [u8],
+) -> impl Iterator<Item = Result<(usize, &'a str), Problem>> {
+    let lines = (1..).zip(bytes.split(|byte| *byte == b'\n')).map(move |(number, line)| {
+        let not_utf8 = |_| Problem::new(format!("line {number} of {path} is not UTF-8"), "save it as UTF-8");
+        Ok((number, str::from_utf8(line).map_err(not_utf8)?.trim()))
+    });
+    lines.filter(|line| !matches!(line, Ok((_, text)) if text.is_empty() || text.starts_with('#')))
 }
 
 /// The UTF-8 byte order mark, which Windows editors add. No key or password starts with it.
@@ -148,6 +160,9 @@ pub async fn poll_on_change(paths: impl Fn() -> Vec<PathBuf>, mut poll: impl FnM
         if monitor.needs_poll(paths()).await {
             let Some(((), next)) = run_poll(move || (poll(), poll)).await else { return };
             poll = next;
+            if set::has_pending_changes() {
+                monitor.poll_again();
+            }
         }
     }
 }
@@ -202,11 +217,15 @@ mod tests {
             let number = std::str::from_utf8(bytes).ok().and_then(|text| text.trim().parse().ok());
             number.map(Self).ok_or_else(|| Problem::new(format!("{path} has no number"), "write one"))
         }
+
+        fn salvage(bytes: &[u8]) -> Option<Self> {
+            (bytes != b"keep").then_some(Self(0))
+        }
     }
 
-    /// Polls up to twice and describes the outcome: unchanged, the new number, or the error's remedy.
+    /// Polls until a change is settled and describes the outcome: unchanged, the new number, or the error's remedy.
     fn refresh(file: &WatchedFile<Number>) -> String {
-        match file.refresh().or_else(|| file.refresh()) {
+        match (0..=POLLS_UNTIL_BROKEN).find_map(|_| file.refresh()) {
             None => "as it was".to_owned(),
             Some(Ok(number)) => number.0.to_string(),
             Some(Err(problem)) => problem.remedy,
@@ -215,19 +234,20 @@ mod tests {
 
     #[test]
     fn reloads_valid_and_reports_invalid_once() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let path = file.path().to_str().unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let path = file.to_str().unwrap();
         fs::write(path, "1").unwrap();
         let watched = WatchedFile::<Number>::load(path).unwrap();
         for (text, logged, current) in [
             (Some("1"), "as it was", 1),
             (Some("2"), "2", 2),
-            (Some("x"), "write one", 2),
-            (Some("x"), "as it was", 2),
-            (Some("123456789"), "reduce the size of the file", 2),
+            (Some("keep"), "write one", 2),
+            (Some("x"), "write one", 0),
+            (Some("x"), "as it was", 0),
+            (Some("123456789"), "reduce the size of the file", 0),
             (Some("2"), "2", 2),
-            (None, "correct the path or the file's permissions", 2),
-            (None, "as it was", 2),
+            (None, "correct the path or the file's permissions", 0),
+            (None, "as it was", 0),
             (Some("3"), "3", 3),
         ] {
             let _ = text.map_or_else(|| fs::remove_file(path), |text| fs::write(path, text));
@@ -237,8 +257,8 @@ mod tests {
 
     #[test]
     fn ignores_partially_written_file() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let path = file.path().to_str().unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let path = file.to_str().unwrap();
         fs::write(path, "1").unwrap();
         let watched = WatchedFile::<Number>::load(path).unwrap();
         for part in ["2", "23", "234"] {
@@ -246,6 +266,36 @@ mod tests {
             assert!(watched.refresh().is_none() && watched.current().0 == 1, "{part}");
         }
         assert!(watched.refresh().is_some() && watched.current().0 == 234);
+    }
+
+    #[test]
+    fn waits_for_writer_but_not_forever() {
+        for keeps_changing in [false, true] {
+            let (writer, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
+            fs::write(&path, "1").unwrap();
+            let watched = WatchedFile::<Number>::load(path.to_str().unwrap()).unwrap();
+            let _open_writer = (!keeps_changing).then_some(writer);
+            fs::write(&path, "2").unwrap();
+            let polls = (0..40).position(|poll| {
+                if keeps_changing {
+                    fs::write(&path, if poll % 2 == 0 { "2\n" } else { "2" }).unwrap();
+                }
+                watched.refresh().is_some()
+            });
+            assert!(polls.is_some_and(|polls| polls >= 30), "{polls:?}");
+            assert_eq!(watched.current().0, 2);
+        }
+    }
+
+    #[test]
+    fn unchanged_file_survives_read_errors() {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let files = WatchedFiles::new(vec![path.to_str().unwrap().to_owned()], 1, 1);
+        let read = || Err::<u32, _>(Problem::new("too many open files", ""));
+        for _ in 0..2 * POLLS_UNTIL_BROKEN {
+            assert!(files.refresh(read, |number| *number, |number| Ok(*number), |_| Some(0)).is_none());
+        }
+        assert_eq!(**files.value().load(), 1);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{FILE_POLL_INTERVAL, FileVersion, notifier, open_regular_file, run_poll};
 use crate::housekeeping::HousekeepingTimer;
 
-/// The first poll sees a change, the second reads the finished file, and the third reports invalid contents.
+/// The first poll sees a change, the second reads the finished file, and the third confirms it.
 const POLLS_PER_CHANGE: u8 = 3;
 
 /// Unchanged files are still read this often, because a write through `mmap` may leave their metadata as it was.
@@ -87,12 +87,17 @@ impl FileMonitor {
         true
     }
 
+    /// Makes the next tick poll the files, as if they had just changed.
+    pub fn poll_again(&mut self) {
+        self.polls_since_change = 1;
+    }
+
     fn is_settled(&self) -> bool {
         self.polls_since_change >= POLLS_PER_CHANGE
     }
 }
 
-fn versions_of(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
+pub(super) fn versions_of(paths: &[impl AsRef<Path>]) -> Vec<Option<FileVersion>> {
     paths.iter().map(|path| fs::metadata(path).ok().as_ref().map(FileVersion::new)).collect()
 }
 

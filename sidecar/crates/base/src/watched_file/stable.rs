@@ -118,6 +118,11 @@ pub fn open_regular_file(path: &Path) -> io::Result<(File, FileVersion)> {
     Ok((file, version))
 }
 
+/// Returns `false` also if the kernel does not tell, as for another user's file.
+pub(super) fn is_open_for_writing(path: &Path) -> bool {
+    open_regular_file(path).and_then(|(file, _)| has_writer(&file)).unwrap_or(false)
+}
+
 /// Waits until the file has gone unmodified for a short quiet period. Returns `false` if the file is empty or
 /// open for writing. The caller must check that the file did not change during the wait.
 fn wait_until_quiet(path: &Path, version: &FileVersion) -> bool {

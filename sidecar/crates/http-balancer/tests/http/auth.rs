@@ -20,10 +20,10 @@ async fn status_with_headers(client: &mut RawClient, headers: &str) -> u16 {
 #[tokio::test]
 async fn api_key_required_before_forwarding() {
     let backend = MockBackend::named("a").await;
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(file.path(), "spark 0123456789abcdef\nci fedcba9876543210\n").unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+    fs::write(&file, "spark 0123456789abcdef\nci fedcba9876543210\n").unwrap();
     let fields = json!({
-        "authentication": {"apiKeys": {"file": file.path()}, "allow": [{"names": ["spark"]}]},
+        "authentication": {"apiKeys": {"file": file.to_str()}, "allow": [{"names": ["spark"]}]},
         "accessLog": {},
     });
     let sidecar = TestSidecar::with_config(fields, vec![TestSite::new("primary", &[backend.address])]);
@@ -41,7 +41,7 @@ async fn api_key_required_before_forwarding() {
     assert_eq!(causes, [json!("Unauthorized"), json!("Forbidden"), json!(null)]);
     assert!(!sidecar.output.text().contains("0123456789abcdef"));
 
-    fs::write(file.path(), "spark a-new-key-of-spark\n").unwrap();
+    fs::write(&file, "spark a-new-key-of-spark\n").unwrap();
     // The file is reloaded only once it is unchanged between two consecutive polls.
     for _ in 0..2 {
         sidecar.keyring.api_keys.refresh();

@@ -10,6 +10,7 @@ use std::{
 };
 
 use serde_json::json;
+use sidecar_base::watched_file::POLLS_UNTIL_BROKEN;
 
 use crate::support::{
     MockBackend, TestSidecar,
@@ -24,9 +25,9 @@ use super::jwt::{jwks_file, start_with_jwt, status_with_headers, status_with_tok
 async fn file_rotation_invalidates_old_keys() {
     let old = JwtSigningKey::es256();
     let new = JwtSigningKey::es256();
-    let file = jwks_file(&[old.jwk("1")]);
+    let file = jwks_file(&[old.jwk("1")]).into_temp_path();
     let backend = MockBackend::named("a").await;
-    let sidecar = start_with_jwt(json!({"file": file.path()}), json!({}), &backend).await;
+    let sidecar = start_with_jwt(json!({"file": file.to_str()}), json!({}), &backend).await;
     let mut client = sidecar.client().await;
     let first = old.token("1", &claims(json!({})));
     let second = new.token("2", &claims(json!({})));
@@ -35,23 +36,18 @@ async fn file_rotation_invalidates_old_keys() {
         (200, 401)
     );
     for bad in ["", "{\"keys\": []}"] {
-        fs::write(file.path(), bad).unwrap();
-        // The file is reloaded only once it is unchanged between two consecutive polls.
-        (0..2).for_each(|_| sidecar.keyring.key_sets.refresh());
-        assert_eq!(
-            status_with_token(&mut client, &first).await,
-            200,
-            "{bad:?} must not replace a valid key set"
-        );
+        fs::write(&file, bad).unwrap();
+        (0..=POLLS_UNTIL_BROKEN).for_each(|_| sidecar.keyring.key_sets.refresh());
+        assert_eq!(status_with_token(&mut client, &first).await, 401, "{bad:?} must revoke the last key");
     }
-    fs::write(file.path(), jwks_document(&[new.jwk("2")])).unwrap();
+    fs::write(&file, jwks_document(&[new.jwk("2")])).unwrap();
     (0..2).for_each(|_| sidecar.keyring.key_sets.refresh());
     assert_eq!(
         (status_with_token(&mut client, &first).await, status_with_token(&mut client, &second).await),
         (401, 200)
     );
     let metric = |name: &str, labels: &str| {
-        let source = file.path().display();
+        let source = file.display();
         sidecar.metric(&format!("sidecar_jwks_{name}{{source=\"{source}\"{labels}}}"))
     };
     let fetches = |result: &str| metric("fetches_total", &format!(",result=\"{result}\""));
@@ -139,6 +135,23 @@ async fn fetched_keys_survive_server_failure() {
     assert!(keys.fetch_count() <= max_fetches, "unknown key IDs must not cause a fetch storm");
     drop(keys);
     assert_eq!(status_with_token(&mut client, &first).await, 200);
+}
+
+#[tokio::test]
+async fn issuer_can_withdraw_its_last_key() {
+    let key = JwtSigningKey::es256();
+    let keys = JwksServer::start().await;
+    let backend = MockBackend::named("a").await;
+    keys.set_response(&jwks_document(&[key.jwk("1")]));
+    let sidecar = start_with_jwt(json!({"url": keys.url()}), json!({}), &backend).await;
+    let token = key.token("1", &claims(json!({})));
+    wait_for_status(&sidecar, &token, 200).await;
+    keys.set_response(&jwks_document(&[]));
+    // An unknown key ID triggers the fetch.
+    wait_for_status(&sidecar, &key.token("2", &claims(json!({}))), 401).await;
+    wait_for_status(&sidecar, &token, 401).await;
+    keys.set_response(&jwks_document(&[key.jwk("1")]));
+    wait_for_status(&sidecar, &token, 200).await;
 }
 
 /// An issuer may start signing with a new key as soon as it publishes it.

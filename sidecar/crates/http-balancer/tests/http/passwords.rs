@@ -17,11 +17,10 @@ async fn get_with_basic_auth(client: &mut RawClient, user_pass: &str) -> u16 {
 #[tokio::test]
 async fn basic_auth_follows_password_file() {
     let hash = |password: &str| bcrypt::hash(password, 4).unwrap();
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(file.path(), format!("ada:{}\nbob:{}\n", hash("secret-of-ada"), hash("secret-of-bob")))
-        .unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+    fs::write(&file, format!("ada:{}\nbob:{}\n", hash("secret-of-ada"), hash("secret-of-bob"))).unwrap();
     let backend = MockBackend::named("a").await;
-    let config = json!({"authentication": {"basic": {"file": file.path()}, "allow": [{"names": ["ada"]}]}, "accessLog": {}});
+    let config = json!({"authentication": {"basic": {"file": file.to_str()}, "allow": [{"names": ["ada"]}]}, "accessLog": {}});
     let sidecar = TestSidecar::with_config(config, vec![TestSite::new("primary", &[backend.address])]);
     sidecar.wait_ready().await;
     let mut client = sidecar.client().await;
@@ -40,7 +39,7 @@ async fn basic_auth_follows_password_file() {
     ] {
         assert_eq!(get_with_basic_auth(&mut client, user_pass).await, status, "{user_pass}");
     }
-    fs::write(file.path(), format!("ada:{}\n", hash("another"))).unwrap();
+    fs::write(&file, format!("ada:{}\n", hash("another"))).unwrap();
     // The file is reloaded only after it has stayed unchanged between two polls.
     for _ in 0..2 {
         sidecar.keyring.passwords.refresh();

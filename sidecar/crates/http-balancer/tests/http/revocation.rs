@@ -12,7 +12,7 @@ use rustls::{ClientConfig, HandshakeKind, pki_types::ServerName};
 use serde_json::{Value, json};
 use sidecar_http_balancer::ALPN;
 use sidecar_net::tls::TlsStore;
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempPath};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy},
     net::TcpStream,
@@ -97,9 +97,9 @@ async fn assert_echoes(tunnel: &mut RawClient) {
     }
 }
 
-fn temp_file(text: &str) -> NamedTempFile {
-    let file = NamedTempFile::new().unwrap();
-    fs::write(file.path(), text).unwrap();
+fn temp_file(text: &str) -> TempPath {
+    let file = NamedTempFile::new().unwrap().into_temp_path();
+    fs::write(&file, text).unwrap();
     file
 }
 
@@ -241,14 +241,14 @@ async fn requiring_certificates_closes_anonymous_tunnels() {
 async fn removed_api_key_aborts_only_its_requests() {
     let keys = temp_file(&format!("{ADA_KEY_ENTRY}{BOB_KEY_ENTRY}"));
     let backend = echo_backend().await;
-    let config = json!({"authentication": {"apiKeys": {"file": keys.path()}}, "accessLog": {}});
+    let config = json!({"authentication": {"apiKeys": {"file": keys.to_str()}}, "accessLog": {}});
     let sidecar = TestSidecar::start_configured(config, BackendProtocol::Http1, &[backend.address]).await;
     let mut ada = upgrade(sidecar.client().await, ADA_KEY_HEADER).await;
     let mut bob = upgrade(sidecar.client().await, BOB_KEY_HEADER).await;
     let mut polling = sidecar.client().await;
     polling.send(format!("GET /poll HTTP/1.1\r\nHost: a\r\n{BOB_KEY_HEADER}\r\n")).await;
     wait_until("the long poll", || backend.requests().len() == 3).await;
-    fs::write(keys.path(), ADA_KEY_ENTRY).unwrap();
+    fs::write(&keys, ADA_KEY_ENTRY).unwrap();
     assert!(bob.is_closed().await);
     assert_eq!(polling.receive().await.unwrap().status(), 403);
     assert!(sidecar.output.wait_for_json_lines(2).await.iter().all(|line| line["cause"] == "Revoked"));
@@ -278,7 +278,7 @@ async fn enabling_authentication_resets_only_anonymous_stream() {
     let (anonymous, _upload) = open(None).await;
     let (allowed, mut upload) = open(Some("0123456789abcdef")).await;
     let keys = temp_file(ADA_KEY_ENTRY);
-    sidecar.replace_config(json!({"authentication": {"apiKeys": {"file": keys.path()}}}));
+    sidecar.replace_config(json!({"authentication": {"apiKeys": {"file": keys.to_str()}}}));
     assert_eq!(
         with_step_timeout("a reset", collect_body(anonymous)).await.unwrap_err().reason(),
         Some(h2::Reason::CANCEL)
@@ -296,12 +296,12 @@ async fn changed_password_closes_only_its_tunnel() {
     let basic = |pair: &str| format!("Authorization: Basic {}\r\n", BASE64.encode(pair));
     let passwords = temp_file(&(line("ada", "one") + &line("bob", "two")));
     let backend = echo_backend().await;
-    let config = json!({"authentication": {"basic": {"file": passwords.path()}}});
+    let config = json!({"authentication": {"basic": {"file": passwords.to_str()}}});
     let sidecar = TestSidecar::start_configured(config, BackendProtocol::Http1, &[backend.address]).await;
     let mut ada = upgrade(sidecar.client().await, &basic("ada:one")).await;
     let mut bob = upgrade(sidecar.client().await, &basic("bob:two")).await;
     // The unchanged password gets a new salt.
-    fs::write(passwords.path(), line("ada", "one") + &line("bob", "three")).unwrap();
+    fs::write(&passwords, line("ada", "one") + &line("bob", "three")).unwrap();
     assert!(bob.is_closed().await);
     assert_echoes(&mut ada).await;
 }
@@ -310,16 +310,17 @@ async fn changed_password_closes_only_its_tunnel() {
 async fn removed_signing_key_spares_expired_token() {
     let retained = JwtSigningKey::es256();
     let removed = JwtSigningKey::es256();
-    let keys = jwt::jwks_file(&[retained.jwk("kept"), removed.jwk("removed")]);
+    let keys = jwt::jwks_file(&[retained.jwk("kept"), removed.jwk("removed")]).into_temp_path();
     let backend = echo_backend().await;
-    let sidecar = jwt::start_with_jwt(json!({"file": keys.path()}), json!({"leeway": "0s"}), &backend).await;
+    let sidecar =
+        jwt::start_with_jwt(json!({"file": keys.to_str()}), json!({"leeway": "0s"}), &backend).await;
     let mut allowed = upgrade(sidecar.client().await, &bearer_header(&retained, "kept", json!({}))).await;
     let mut expired = open_and_wait_for_expiry(async |expiry| {
         try_upgrade(sidecar.client().await, &bearer_header(&removed, "removed", json!({"exp": expiry}))).await
     })
     .await;
     let mut revoked = upgrade(sidecar.client().await, &bearer_header(&removed, "removed", json!({}))).await;
-    fs::write(keys.path(), jwks_document(&[retained.jwk("kept")])).unwrap();
+    fs::write(&keys, jwks_document(&[retained.jwk("kept")])).unwrap();
     assert!(revoked.is_closed().await);
     assert_echoes(&mut allowed).await;
     assert_echoes(&mut expired).await;
@@ -328,10 +329,10 @@ async fn removed_signing_key_spares_expired_token() {
 #[tokio::test]
 async fn new_settings_apply_to_expired_tokens() {
     let key = JwtSigningKey::es256();
-    let keys = jwt::jwks_file(&[key.jwk("a")]);
+    let keys = jwt::jwks_file(&[key.jwk("a")]).into_temp_path();
     let backend = echo_backend().await;
     let mut sidecar =
-        jwt::start_with_jwt(json!({"file": keys.path()}), json!({"leeway": "0s"}), &backend).await;
+        jwt::start_with_jwt(json!({"file": keys.to_str()}), json!({"leeway": "0s"}), &backend).await;
     let (mut allowed, mut wrong_audience, mut wrong_name) = open_and_wait_for_expiry(async |expiry| {
         let open = async |name: &str, audience: &str| {
             let token = bearer_header(&key, "a", json!({"exp": expiry, "sub": name, "aud": audience}));
@@ -341,7 +342,7 @@ async fn new_settings_apply_to_expired_tokens() {
     })
     .await;
     let settings = |issuer: &str| {
-        let jwt = json!({"issuer": issuer, "audiences": ["app"], "jwks": {"file": keys.path()}});
+        let jwt = json!({"issuer": issuer, "audiences": ["app"], "jwks": {"file": keys.to_str()}});
         json!({"authentication": {"jwt": jwt, "allow": [{"names": ["ada"]}]}})
     };
     sidecar.replace_config(settings("https://issuer.test"));
@@ -368,7 +369,7 @@ async fn revoked_inflight_request_can_finish() {
     })
     .await;
     let keys = temp_file(&format!("{ADA_KEY_ENTRY}{BOB_KEY_ENTRY}"));
-    let config_allowing = |name: &str| json!({"authentication": {"apiKeys": {"file": keys.path()}, "allow": [{"names": [name]}]}});
+    let config_allowing = |name: &str| json!({"authentication": {"apiKeys": {"file": keys.to_str()}, "allow": [{"names": [name]}]}});
     let mut sidecar =
         TestSidecar::start_configured(config_allowing("bob"), BackendProtocol::Http1, &[backend.address])
             .await;
@@ -405,7 +406,7 @@ async fn logs_bytes_of_revoked_requests() {
     })
     .await;
     let keys = temp_file(BOB_KEY_ENTRY);
-    let config = json!({"authentication": {"apiKeys": {"file": keys.path()}}, "accessLog": {}});
+    let config = json!({"authentication": {"apiKeys": {"file": keys.to_str()}}, "accessLog": {}});
     let sidecar = TestSidecar::start_configured(config, BackendProtocol::Http1, &[backend.address]).await;
     let mut tunnel = upgrade(sidecar.client().await, BOB_KEY_HEADER).await;
     assert_echoes(&mut tunnel).await;
@@ -413,7 +414,7 @@ async fn logs_bytes_of_revoked_requests() {
     download.send(format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n{BOB_KEY_HEADER}\r\nab")).await;
     assert_eq!(download.receive_head().await.status(), 200);
     with_step_timeout("the start of the body", download.reader.read_u16()).await.unwrap();
-    fs::write(keys.path(), ADA_KEY_ENTRY).unwrap();
+    fs::write(&keys, ADA_KEY_ENTRY).unwrap();
     for line in sidecar.output.wait_for_json_lines(2).await {
         assert_eq!(
             [&line["cause"], &line["receivedBytes"], &line["sentBytes"]],
@@ -429,14 +430,14 @@ async fn external_auth_rechecked_only_on_config_change() {
     let keys = temp_file(BOB_KEY_ENTRY);
     let config_for = |service: &MockBackend| {
         let external = json!({"url": format!("http://{}/", service.address)});
-        json!({"authentication": {"apiKeys": {"file": keys.path()}, "external": external}})
+        json!({"authentication": {"apiKeys": {"file": keys.to_str()}, "external": external}})
     };
     let backend = echo_backend().await;
     let mut sidecar =
         TestSidecar::start_configured(config_for(&service), BackendProtocol::Http1, &[backend.address]).await;
     let mut tunnel = upgrade(sidecar.client().await, "").await;
     let mut probe = upgrade(sidecar.client().await, BOB_KEY_HEADER).await;
-    fs::write(keys.path(), ADA_KEY_ENTRY).unwrap();
+    fs::write(&keys, ADA_KEY_ENTRY).unwrap();
     assert!(probe.is_closed().await);
     assert_echoes(&mut tunnel).await;
     assert_eq!(service.requests().len(), 1);
@@ -475,7 +476,7 @@ async fn recheck_ignores_cookie_unused_for_authentication() {
     let service = MockBackend::named("yes").await;
     let keys = temp_file(BOB_KEY_ENTRY);
     let mut fixture =
-        OidcFixture::start(json!({"refresh": "0s"}), json!({"apiKeys": {"file": keys.path()}})).await;
+        OidcFixture::start(json!({"refresh": "0s"}), json!({"apiKeys": {"file": keys.to_str()}})).await;
     let backend = echo_backend().await;
     fixture.sidecar.sites[0].set_backends(&[backend.address]);
     fixture.sidecar.wait_ready().await;
@@ -498,7 +499,7 @@ async fn recheck_ignores_cookie_unused_for_authentication() {
     })
     .await;
     let mut probe = upgrade(fixture.sidecar.client().await, BOB_KEY_HEADER).await;
-    fs::write(keys.path(), ADA_KEY_ENTRY).unwrap();
+    fs::write(&keys, ADA_KEY_ENTRY).unwrap();
     assert!(probe.is_closed().await);
     assert_echoes(&mut tunnel).await;
 }

@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use prometheus_client::registry::Registry;
+use sidecar_base::watched_file::POLLS_UNTIL_BROKEN;
 use sidecar_net::tls::TlsStore;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -148,13 +149,13 @@ async fn mismatched_tls_key_pair_keeps_previous_one() {
     store.refresh();
     assert_eq!(failures(), 0);
     tls_client.connect(sidecar.address(), "app.test").await.unwrap();
-    for _ in 0..3 {
+    for _ in 0..=POLLS_UNTIL_BROKEN {
         store.refresh();
     }
     assert_eq!(failures(), 1, "the failure is reported only once");
     tls_client.connect(sidecar.address(), "app.test").await.unwrap();
     volume.replace(&[("tls.crt", "")]);
-    for _ in 0..3 {
+    for _ in 0..=POLLS_UNTIL_BROKEN {
         store.refresh();
     }
     assert_eq!(failures(), 2);

@@ -6,7 +6,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ED25519,
 };
-use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
+use ring::{
+    hkdf::{HKDF_SHA256, KeyType, Salt},
+    rand::{self, SystemRandom},
+};
 use rustls::{
     RootCertStore,
     crypto::ring::default_provider,
@@ -46,6 +49,12 @@ impl FileContent for SharedKey {
             return Err(Problem::new(message, "generate one with: openssl rand -hex 32"));
         }
         Ok(Self(Salt::new(HKDF_SHA256, HKDF_SALT).extract(key)))
+    }
+
+    /// Returns a random key, which no peer has.
+    fn salvage(_: &[u8]) -> Option<Self> {
+        let key: [u8; 32] = rand::generate(&SystemRandom::new()).ok()?.expose();
+        Self::parse("", &key).ok()
     }
 }
 

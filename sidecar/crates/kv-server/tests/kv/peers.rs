@@ -205,15 +205,36 @@ async fn unreadable_snapshot_is_set_aside() {
 
 #[tokio::test]
 async fn rotated_shared_key_keeps_data() {
-    let file = tempfile::NamedTempFile::new().unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
     fs::write(&file, SHARED_KEY).unwrap();
     let port = free_port();
-    let first = start_with_key_file(port, &[], file.path(), "");
+    let first = start_with_key_file(port, &[], &file, "");
     first.request("PUT /map?k=a", "", "1").await;
     fs::write(&file, "another key of sufficient length").unwrap();
-    start_with_key_file(free_port(), &[port], file.path(), "").wait_for_value("a", "1").await;
+    start_with_key_file(free_port(), &[port], &file, "").wait_for_value("a", "1").await;
     let outdated = start_member(free_port(), &[port], SHARED_KEY, "");
     assert_eq!(outdated.request("GET /value?k=a", "", "").await.status, 503);
+}
+
+#[tokio::test]
+async fn emptied_shared_key_is_revoked() {
+    let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+    fs::write(&file, SHARED_KEY).unwrap();
+    let port = free_port();
+    let first = start_with_key_file(port, &[], &file, "");
+    first.request("PUT /map?k=a", "", "1").await;
+    let former = start_member(free_port(), &[port], SHARED_KEY, "");
+    former.wait_for_value("a", "1").await;
+    let replicates = async || former.request("PUT /map?k=a&wait=1&timeout=3s", "", "2").await.status == 204;
+    assert!(replicates().await);
+    fs::write(&file, "").unwrap();
+    with_step_timeout("the former peer is rejected", async {
+        let mut tick = tokio::time::interval(std::time::Duration::from_millis(200));
+        while replicates().await {
+            tick.tick().await;
+        }
+    })
+    .await;
 }
 
 #[tokio::test]

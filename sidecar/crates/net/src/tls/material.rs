@@ -80,6 +80,11 @@ impl ConfiguredPath {
     pub(super) fn new(field: &'static str, path: &str) -> Self {
         Self { path: path.to_owned(), config_field: field }
     }
+
+    /// Returns the certificates that can still be read from a broken file.
+    pub(super) fn salvage_certificates(&self) -> impl Iterator<Item = CertificateDer<'static>> + use<> {
+        LoadedFile::read_or_empty(self).well_formed_certificates()
+    }
 }
 
 impl KeyPairPaths {
@@ -122,16 +127,18 @@ impl KeyPairPaths {
 pub(super) struct TlsFileContents {
     key_pair: Option<KeyPairContents>,
     ca: Option<LoadedFile>,
+    /// Whether invalid certificates in `ca` are skipped, even if that leaves none.
+    is_salvaged: bool,
 }
 
-#[derive(Hash)]
+#[derive(Clone, Hash)]
 struct KeyPairContents {
     certificate: LoadedFile,
     key: LoadedFile,
     password: Option<LoadedFile>,
 }
 
-#[derive(Hash)]
+#[derive(Clone, Hash)]
 struct LoadedFile {
     path: String,
     config_field: &'static str,
@@ -155,7 +162,21 @@ impl TlsFileContents {
                 password: pair.password.as_ref().map(LoadedFile::read).transpose()?,
             }),
         };
-        Ok(Self { key_pair: pair, ca: paths.ca.as_ref().map(LoadedFile::read).transpose()? })
+        Ok(Self {
+            key_pair: pair,
+            ca: paths.ca.as_ref().map(LoadedFile::read).transpose()?,
+            is_salvaged: false,
+        })
+    }
+
+    /// Returns a copy for [`Self::salvage`], or `None` if there are no CAs to revoke.
+    pub(super) fn without_ca(&self) -> Option<Self> {
+        self.ca.as_ref().map(|_| Self { key_pair: self.key_pair.clone(), ca: None, is_salvaged: false })
+    }
+
+    /// Combines this key pair with the valid certificates that the file `ca` has now.
+    pub(super) fn salvage(&self, ca: &ConfiguredPath) -> Self {
+        Self { key_pair: self.key_pair.clone(), ca: Some(LoadedFile::read_or_empty(ca)), is_salvaged: true }
     }
 
     /// Wraps an in-memory certificate and key. `name` replaces the paths in error messages.
@@ -163,7 +184,7 @@ impl TlsFileContents {
         let file =
             |bytes: &[u8]| LoadedFile { path: name.to_owned(), config_field: "", bytes: bytes.to_vec() };
         let pair = KeyPairContents { certificate: file(certificate), key: file(key), password: None };
-        Self { key_pair: Some(pair), ca: None }
+        Self { key_pair: Some(pair), ca: None, is_salvaged: false }
     }
 
     /// Wraps the in-memory contents of a `caFile`.
@@ -171,6 +192,7 @@ impl TlsFileContents {
         Self {
             key_pair: None,
             ca: Some(LoadedFile { path: String::new(), config_field: "caFile", bytes: text.to_vec() }),
+            is_salvaged: false,
         }
     }
 
@@ -196,6 +218,12 @@ impl TlsFileContents {
     pub(super) fn trust_store(&self) -> Result<Option<TrustStore>, Problem> {
         let Some(file) = &self.ca else { return Ok(None) };
         let mut anchors = TrustStore::default();
+        if self.is_salvaged {
+            for certificate in file.well_formed_certificates() {
+                let _ = anchors.add(&certificate);
+            }
+            return Ok(Some(anchors));
+        }
         for certificate in file.certificates()? {
             anchors.add(&certificate.der).map_err(|_| file.invalid_certificate_error(&certificate))?;
         }
@@ -228,6 +256,15 @@ impl LoadedFile {
         let bytes =
             watched_file::read(&path, MAX_FILE_BYTES).map_err(|problem| problem.with_path_prefix(field))?;
         Ok(Self { path, config_field: field, bytes })
+    }
+
+    fn read_or_empty(configured: &ConfiguredPath) -> Self {
+        let ConfiguredPath { path, config_field } = configured.clone();
+        Self::read(configured).unwrap_or(Self { path, config_field, bytes: Vec::new() })
+    }
+
+    fn well_formed_certificates(&self) -> impl Iterator<Item = CertificateDer<'static>> + use<> {
+        pem::scan_sections(&self.bytes).into_iter().flatten().filter_map(PemSection::into_certificate)
     }
 
     /// Returns all certificates in the file, and fails if there are none.

@@ -57,10 +57,18 @@ pub(crate) enum PemErrorKind {
 
 /// Returns the sections of a file in order, or an empty list if it is neither PEM nor DER.
 pub(super) fn parse_sections(file: &[u8]) -> Result<Vec<PemSection>, PemError> {
+    scan_sections(file).into_iter().collect()
+}
+
+/// Like [`parse_sections`], but continues after a malformed section.
+pub(super) fn scan_sections(file: &[u8]) -> Vec<Result<PemSection, PemError>> {
     if file.first() == Some(&DER_SEQUENCE_TAG) {
-        return Ok(parse_der(file).into_iter().collect());
+        return parse_der(file).into_iter().map(Ok).collect();
     }
     let text = decode_markers_and_base64(file);
+    let missing_end = |section: UnterminatedSection<'_>| {
+        Err(PemError { line: section.line, kind: PemErrorKind::MissingEnd })
+    };
     let mut sections = Vec::new();
     let mut open: Option<UnterminatedSection<'_>> = None;
     for (number, line) in (1..).zip(text.lines()) {
@@ -72,24 +80,21 @@ pub(super) fn parse_sections(file: &[u8]) -> Result<Vec<PemSection>, PemError> {
             let has_dashes_on_both_sides = index > 0 && token.ends_with(DASHES);
             let marker = if has_dashes_on_both_sides { token.trim_matches('-') } else { "" };
             if let Some(label) = marker.strip_prefix("BEGIN ") {
-                if let Some(UnterminatedSection { line, .. }) = open {
-                    return Err(PemError { line, kind: PemErrorKind::MissingEnd });
-                }
-                open = Some(UnterminatedSection { line: number, label, lines: Vec::new() });
+                let section = UnterminatedSection { line: number, label, lines: Vec::new() };
+                sections.extend(open.replace(section).map(missing_end));
             } else if let Some(label) = marker.strip_prefix("END ") {
-                let section =
-                    open.take().ok_or(PemError { line: number, kind: PemErrorKind::MissingBegin })?;
-                let malformed = PemError { line: section.line, kind: PemErrorKind::Malformed };
-                sections.push(section.finish().filter(|_| section.label == label).ok_or(malformed)?);
+                let section = open.take().ok_or(PemError { line: number, kind: PemErrorKind::MissingBegin });
+                sections.push(section.and_then(|section| {
+                    let malformed = PemError { line: section.line, kind: PemErrorKind::Malformed };
+                    section.finish().filter(|_| section.label == label).ok_or(malformed)
+                }));
             } else if let Some(open) = &mut open {
                 open.lines.push(token.trim_end_matches(DASHES));
             }
         }
     }
-    match open {
-        Some(UnterminatedSection { line, .. }) => Err(PemError { line, kind: PemErrorKind::MissingEnd }),
-        None => Ok(sections),
-    }
+    sections.extend(open.map(missing_end));
+    sections
 }
 
 /// Returns the certificates in a file, re-encoded as standard PEM.

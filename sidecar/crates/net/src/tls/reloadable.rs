@@ -1,5 +1,5 @@
-//! TLS configuration that is built from files and rebuilt when they change. Invalid contents never replace a
-//! valid configuration.
+//! TLS configuration that is built from files and rebuilt when they change. If they are broken, the previous
+//! key pair stays in use, and only the valid certificates in the CA file are trusted.
 
 use std::sync::{
     Arc,
@@ -8,11 +8,7 @@ use std::sync::{
 
 use crds::diagnosis::SidecarProblem;
 use parking_lot::Mutex;
-use sidecar_base::{
-    clock::now,
-    problem::Problem,
-    watched_file::{ReloadErrorPolicy, WatchedFiles},
-};
+use sidecar_base::{clock::now, problem::Problem, watched_file::WatchedFiles};
 use x509_parser::certificate::Validity;
 
 use super::{
@@ -25,6 +21,8 @@ pub(super) struct Reloadable<T> {
     paths: TlsPaths,
     build: BuildFn<T>,
     files: WatchedFiles<T, u64>,
+    /// The last valid key pair, if there is a CA file that may have to be combined with it.
+    last_key_pair: Mutex<Option<TlsFileContents>>,
     /// Expiry as a Unix timestamp, or [`i64::MAX`] if the value does not expire.
     expires_at: AtomicI64,
     leaf_validity: Mutex<Option<Validity>>,
@@ -51,12 +49,8 @@ impl<T> Reloadable<T> {
         Ok(Self {
             paths,
             build: Box::new(build),
-            files: WatchedFiles::new(
-                all_paths,
-                ReloadErrorPolicy::AfterSecondPoll,
-                value,
-                contents.fingerprint(),
-            ),
+            files: WatchedFiles::new(all_paths, value, contents.fingerprint()),
+            last_key_pair: Mutex::new(contents.without_ca()),
             expires_at: AtomicI64::new(expires.unwrap_or(i64::MAX)),
             leaf_validity: Mutex::new(contents.leaf_validity()),
             reload_failures: AtomicU64::new(0),
@@ -67,20 +61,22 @@ impl<T> Reloadable<T> {
         self.files.value().load_full()
     }
 
-    /// Reloads the value if the files have changed and are valid.
+    /// Reloads the value if the files have changed.
     pub(super) fn refresh(&self) {
         // Keep serving the loaded certificate if its file has been removed.
         if self.paths.is_awaiting_issuance() {
             return;
         }
         let mut expires = None;
-        let build = |contents: TlsFileContents| {
-            let built = (self.build)(&contents)?;
+        let build = |contents: &TlsFileContents| {
+            let built = (self.build)(contents)?;
+            *self.last_key_pair.lock() = contents.without_ca();
             expires = built.expires_at;
             *self.leaf_validity.lock() = contents.leaf_validity();
             Ok(built.value)
         };
-        match self.files.refresh(|| TlsFileContents::read(&self.paths), TlsFileContents::fingerprint, build) {
+        let read = || TlsFileContents::read(&self.paths);
+        match self.files.refresh(read, TlsFileContents::fingerprint, build, |_| self.salvage()) {
             None => {}
             Some(Ok(_)) => {
                 self.expires_at.store(expires.unwrap_or(i64::MAX), Ordering::Relaxed);
@@ -89,9 +85,14 @@ impl<T> Reloadable<T> {
             }
             Some(Err(error)) => {
                 self.reload_failures.fetch_add(1, Ordering::Relaxed);
-                tracing::error!(%error, "failed to reload certificates; keeping the previous ones");
+                tracing::error!(%error, "failed to reload certificates; keeping the key pair and the CAs that are still listed");
             }
         }
+    }
+
+    fn salvage(&self) -> Option<T> {
+        let contents = self.last_key_pair.lock().as_ref()?.salvage(self.paths.ca.as_ref()?);
+        (self.build)(&contents).ok().map(|built| built.value)
     }
 
     pub(super) fn paths(&self) -> &[String] {

@@ -36,7 +36,7 @@ crds::metrics! {
         "Always: alert a week ahead to have time to find out why it was not renewed";
 
     RELOAD_FAILURES: Counter = "sidecar_tls_reload_failures", FILE_LABEL,
-        "Failed reloads of a changed file, after which the previous contents stay in use",
+        "Failed reloads of a changed file, after which the previous key pair and the CAs that are still listed stay in use",
         "When it increases: the sidecar's log explains what is wrong with the file";
 
     HANDSHAKE_FAILURES: Counter = "sidecar_tls_handshake_failures", FILE_LABEL,

@@ -6,7 +6,7 @@ use std::{any::Any, collections::HashSet, sync::Arc};
 use crds::config::Oauth2Proxy;
 use sidecar_base::{
     problem::Problem,
-    watched_file::{FileContent, WatchedFile},
+    watched_file::{FileContent, WatchedFile, entry_lines},
 };
 
 use super::list::split_list;
@@ -31,20 +31,22 @@ struct EmailList(HashSet<String>);
 impl FileContent for EmailList {
     const MAX_BYTES: u64 = 16 << 20;
 
-    /// Reads the first comma-separated field of each line. Lines that start with `#` are comments.
     fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem> {
-        let text = std::str::from_utf8(bytes)
-            .map_err(|_| Problem::new(format!("{path} is not UTF-8"), "list one email address per line"))?;
-        let fields = text
-            .lines()
-            .filter_map(|line| line.split(',').next())
-            .map(|field| field.trim().trim_matches('"'));
-        Ok(Self(
-            fields
-                .filter(|field| !field.is_empty() && !field.starts_with('#'))
-                .map(str::to_lowercase)
-                .collect(),
-        ))
+        entry_lines(path, bytes).try_for_each(|line| line.map(drop))?;
+        Ok(Self::from_valid_lines(bytes))
+    }
+
+    fn salvage(bytes: &[u8]) -> Option<Self> {
+        Some(Self::from_valid_lines(bytes))
+    }
+}
+
+impl EmailList {
+    /// Reads the first comma-separated field of each line.
+    fn from_valid_lines(bytes: &[u8]) -> Self {
+        let fields = entry_lines("", bytes).flatten().filter_map(|(_, line)| line.split(',').next());
+        let fields = fields.map(|field| field.trim().trim_matches('"'));
+        Self(fields.filter(|field| !field.is_empty()).map(str::to_lowercase).collect())
     }
 }
 
@@ -91,7 +93,7 @@ impl AccessList {
             None => {}
             Some(Ok(_)) => tracing::info!(file = file.path(), "reloaded allowed email addresses"),
             Some(Err(error)) => {
-                tracing::error!(%error, "failed to reload allowed email addresses; keeping the previous ones")
+                tracing::error!(%error, "the email file is broken; only its valid lines count")
             }
         }
     }

@@ -45,12 +45,14 @@ async fn rejects_tampered_or_rotated_out_session() {
     }
     browser.cookies.insert("_oauth2_proxy".to_owned(), valid);
     let secret = fixture.secrets.path().join("cookie");
-    for (text, status) in
-        [("another-secret-1\n0123456789abcdef", 200), ("short", 200), ("another-secret-1", 401)]
-    {
+    for (text, status) in [
+        ("another-secret-1\n0123456789abcdef", 200),
+        ("short\n0123456789abcdef", 200),
+        ("", 401),
+        ("another-secret-1", 401),
+    ] {
         fs::write(&secret, text).unwrap();
-        // The file is reloaded only once it is unchanged between two consecutive polls.
-        for _ in 0..2 {
+        for _ in 0..=sidecar_base::watched_file::POLLS_UNTIL_BROKEN {
             fixture.sidecar.keyring.oidc_clients.refresh();
         }
         let response = browser.fetch("/").await;

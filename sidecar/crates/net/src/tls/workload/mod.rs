@@ -1,7 +1,8 @@
 //! The sidecar's workload identity: its certificate, its key and the CAs of its peers. One task loads them
 //! from files and publishes them as a snapshot.
 //!
-//! Any process may write the files. Invalid contents never replace a valid snapshot.
+//! Any process may write the files. If they are broken, the certificate stays in use, and only the CAs that are
+//! still listed are trusted.
 
 mod mutual;
 mod rotation;
@@ -58,7 +59,7 @@ pub struct IdentityCredentials {
 }
 
 /// The sidecar's own certificate and key.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct IdentityCertificate {
     certified_key: Arc<SingleCertAndKey>,
     chain: Vec<CertificateDer<'static>>,
@@ -98,6 +99,28 @@ impl WorkloadIdentity {
         self.0.send_replace(Some(Arc::new(contents.parse(fingerprint, rotation)?)));
         record_activity();
         Ok(true)
+    }
+
+    /// Revokes the CAs that are no longer in any of the bundles, for when [`Self::refresh`] keeps failing.
+    pub fn revoke_unlisted_cas(&self, files: &IdentityFiles) {
+        let Some(current) = self.current() else { return };
+        let mut roots = RootCertStore::empty();
+        for path in &files.ca_bundles {
+            let bundle = ConfiguredPath::new("identity", &path.display().to_string());
+            roots.add_parsable_certificates(bundle.salvage_certificates());
+        }
+        roots.roots.retain(|ca| current.roots.roots.contains(ca));
+        if current.roots.roots.iter().all(|ca| roots.roots.contains(ca)) {
+            return;
+        }
+        self.0.send_replace(Some(Arc::new(IdentityCredentials {
+            certificate: current.certificate.clone(),
+            roots: Arc::new(roots),
+            roots_expiry: current.roots_expiry,
+            fingerprint: Vec::new(),
+            rotation: current.rotation.clone(),
+        })));
+        record_activity();
     }
 }
 
