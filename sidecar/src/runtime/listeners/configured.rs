@@ -1,5 +1,5 @@
 //! Reconciles the running listeners with a configuration. A listener that fails to update keeps its previous
-//! state, or stays closed, without blocking changes to the others.
+//! state, without blocking changes to the others. It is closed if it is new, or if the update adds a guard.
 
 use std::{sync::Arc, time::Duration};
 
@@ -97,7 +97,7 @@ impl ConfiguredListeners {
                 Ok(listener) => {
                     self.running.push(RunningListener { desired: desired[new].clone(), listener })
                 }
-                Err(error) => failed.push((desired[new].config.name(), error)),
+                Err(error) => failed.push((&desired[new].config, error)),
             }
         }
         drop(handover);
@@ -109,10 +109,12 @@ impl ConfiguredListeners {
             }
             self.running.push(RunningListener { desired: desired[new].clone(), listener });
         }
-        for (name, error) in failed {
+        for (new, error) in failed {
+            let name = new.name();
             // Keep the old listener running, unless another listener now has its address.
-            let can_keep =
-                |open: &mut RunningListener| open.name() == name && !self.has_address_conflict(open);
+            let can_keep = |open: &mut RunningListener| {
+                open.name() == name && !self.has_address_conflict(open) && !new.adds_guard_to(open.config())
+            };
             let previous = close.iter().find_map(|old| running[*old].take_if(can_keep));
             let keeps_previous = previous.is_some();
             self.running.extend(previous);
@@ -208,7 +210,7 @@ impl ConfiguredListeners {
 
     /// Loads each listener's resources and subscribes to its backend sources, reusing backend sets whose
     /// sources are unchanged. A listener that cannot be prepared keeps its previous configuration, unless
-    /// another listener takes its address.
+    /// that lacks a guard or another listener takes its address.
     fn prepare_listeners(
         &self,
         config: &RuntimeConfig,
@@ -258,7 +260,10 @@ impl ConfiguredListeners {
             };
             match prepared {
                 Ok(prepared) => desired.push(prepared),
-                Err(reason) => failed.push((listener.name(), previous, reason)),
+                Err(reason) => {
+                    let previous = previous.filter(|previous| !listener.adds_guard_to(&previous.config));
+                    failed.push((listener.name(), previous, reason));
+                }
             }
         }
         for (name, previous, reason) in failed {

@@ -13,9 +13,9 @@ use std::{
 use crds::{
     captured::CapturedPort,
     config::{
-        Acme, AwsCredentials, BackendSource, CacheGroup, DnsBackend, Files, HttpListener, Identity, KvStore,
-        Mesh, PolicyReference, SidecarConfig, TcpListener, TcpTimeouts, Transport, UdpListener,
-        WeightedSource,
+        Acme, AwsCredentials, BackendSource, CacheGroup, ClientCaMode, DnsBackend, Files, HttpListener,
+        Identity, KvStore, ListenerTls, Mesh, PolicyReference, SidecarConfig, TcpListener, TcpTimeouts,
+        Transport, UdpListener, WeightedSource,
     },
     listener::ListenerView,
     units::{Address, ListenAddress},
@@ -220,6 +220,34 @@ impl ValidatedListener {
             && self.cache_group_endpoint() == other.cache_group_endpoint()
     }
 
+    /// Returns `true` if this listener has a guard that `previous` lacks, or other access rules. `previous` must
+    /// then not stand in for it.
+    pub fn adds_guard_to(&self, previous: &Self) -> bool {
+        match (self, previous) {
+            (Self::Http(new), Self::Http(old)) => {
+                let changes_access = new.authentication.as_ref().is_some_and(|new| {
+                    old.authentication
+                        .as_ref()
+                        .is_none_or(|old| new.allow != old.allow || new.public != old.public)
+                });
+                let encrypts_site = new
+                    .sites
+                    .iter()
+                    .filter(|new| new.tls.is_some())
+                    .any(|new| old.sites.iter().any(|old| old.name == new.name && old.tls.is_none()));
+                changes_access
+                    || encrypts_site
+                    || tls_strength(new.tls.as_ref()) > tls_strength(old.tls.as_ref())
+            }
+            (Self::Tcp(new), Self::Tcp(old)) => {
+                let strength =
+                    |listener: &TcpListener| tls_strength(listener.tls.as_ref().map(|tls| &tls.settings));
+                new.backend_tls.is_some() && old.backend_tls.is_none() || strength(new) > strength(old)
+            }
+            _ => false,
+        }
+    }
+
     fn cache_group(&self) -> Option<&CacheGroup> {
         let Self::Http(http) = self else { return None };
         http.cache_group()
@@ -418,6 +446,15 @@ impl From<&ValidatedListener> for ListenerEndpoint {
             is_udp: matches!(listener, ValidatedListener::Udp(_)),
         }
     }
+}
+
+/// Orders a listener's TLS settings: plaintext, then TLS for every client, then required client certificates.
+fn tls_strength(tls: Option<&ListenerTls>) -> Option<bool> {
+    let settings = &tls?.settings;
+    Some(
+        settings.identity.is_some()
+            || settings.client_ca.as_ref().is_some_and(|ca| ca.mode == ClientCaMode::Required),
+    )
 }
 
 #[cfg(test)]
