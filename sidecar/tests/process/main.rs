@@ -12,6 +12,7 @@ mod balance;
 mod config_file;
 mod exit_flush;
 mod forwarded_ports;
+mod guards;
 mod half_closed;
 mod help;
 mod kubernetes;
