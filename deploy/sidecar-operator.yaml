@@ -49,6 +49,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Prune=false
     helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/instance: sidecar-operator
@@ -211,7 +212,9 @@ spec:
                   adds their names to the pod's hosts file. Redirect installs kernel
                   rules for their IPs, so the application can listen on the same ports;
                   it uses the node agent if that is installed, and otherwise an init
-                  container with the `NET_ADMIN` capability. Defaults to HostsFile.
+                  container with the `NET_ADMIN` capability. Defaults to Redirect
+                  with `mesh`. Otherwise it defaults to HostsFile, except for a name
+                  whose calls would then miss a listener's TLS.
                 enum:
                 - HostsFile
                 - Redirect
@@ -219,9 +222,9 @@ spec:
                 type: string
               combine:
                 description: Adds this policy's settings to selected pods whose sidecar
-                  is configured by another policy. On conflict, the other policy wins,
-                  but meshes are merged. If every policy that selects a pod sets `combine`,
-                  the first one is the main policy.
+                  is configured by another policy. On conflict, the other policy wins.
+                  A mesh is added even without this. If every policy that selects
+                  a pod sets `combine`, the first one is the main policy.
                 type: boolean
               files:
                 description: Configuration files that the sidecar keeps up to date,
@@ -558,6 +561,15 @@ spec:
                             not: {}
                   - anyOf:
                     - properties:
+                        routes:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          routes:
+                            not: {}
+                  - anyOf:
+                    - properties:
                         tls:
                           enum:
                           - 'any but empty: set or remove this key'
@@ -703,6 +715,7 @@ spec:
                                   - values
                                   type: object
                                 maxItems: 8
+                                minItems: 1
                                 nullable: true
                                 type: array
                               names:
@@ -715,6 +728,7 @@ spec:
                                   minLength: 1
                                   type: string
                                 maxItems: 64
+                                minItems: 1
                                 nullable: true
                                 type: array
                             type: object
@@ -722,6 +736,7 @@ spec:
                             - message: names or claims are required
                               rule: (has(self.names)&&size(self.names)>0)||(has(self.claims)&&size(self.claims)>0)
                           maxItems: 16
+                          minItems: 1
                           nullable: true
                           type: array
                         apiKeys:
@@ -903,6 +918,16 @@ spec:
                               1m
                             rule: duration((has(self.timeout)?self.timeout:'5s'))>duration('0s')&&duration((has(self.timeout)?self.timeout:'5s'))<=duration('1m')
                         jwt:
+                          allOf:
+                          - anyOf:
+                            - properties:
+                                algorithms:
+                                  enum:
+                                  - 'any but empty: set or remove this key'
+                            - not:
+                                properties:
+                                  algorithms:
+                                    not: {}
                           description: Authenticates clients by a JSON Web Token (JWT).
                           nullable: true
                           properties:
@@ -923,6 +948,8 @@ spec:
                                 - Ed25519
                                 type: string
                               maxItems: 9
+                              minItems: 1
+                              nullable: true
                               type: array
                             audiences:
                               description: Accepted values of the token's `aud` claim.
@@ -2410,6 +2437,7 @@ spec:
                         - message: per must be longer than zero, and at most 24h
                           rule: duration((has(self.per)?self.per:'1s'))>duration('0s')&&duration((has(self.per)?self.per:'1s'))<=duration('24h')
                       maxItems: 8
+                      minItems: 1
                       nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
@@ -2494,6 +2522,16 @@ spec:
                       description: Rules that match requests, modify them and choose
                         their sites.
                       items:
+                        allOf:
+                        - anyOf:
+                          - properties:
+                              matches:
+                                enum:
+                                - 'any but empty: set or remove this key'
+                          - not:
+                              properties:
+                                matches:
+                                  not: {}
                         properties:
                           backendRefs:
                             description: Sites and Services to split requests among.
@@ -3248,6 +3286,52 @@ spec:
                           matches:
                             description: Match conditions. Defaults to all requests.
                             items:
+                              allOf:
+                              - anyOf:
+                                - properties:
+                                    grpcMethod:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      grpcMethod:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    headers:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      headers:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    method:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      method:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    path:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      path:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    queryParams:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      queryParams:
+                                        not: {}
                               properties:
                                 grpcMethod:
                                   description: Regular expression for the method name
@@ -3288,6 +3372,8 @@ spec:
                                         in RE2 syntax
                                       rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
+                                  minItems: 1
+                                  nullable: true
                                   type: array
                                   x-kubernetes-list-map-keys:
                                   - name
@@ -3309,8 +3395,19 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
+                                  allOf:
+                                  - anyOf:
+                                    - properties:
+                                        value:
+                                          enum:
+                                          - 'any but empty: set or remove this key'
+                                    - not:
+                                        properties:
+                                          value:
+                                            not: {}
                                   description: Path to match, without the query. Defaults
                                     to any path.
+                                  nullable: true
                                   properties:
                                     type:
                                       description: How to compare the path. Defaults
@@ -3325,6 +3422,7 @@ spec:
                                         Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
+                                      nullable: true
                                       type: string
                                   type: object
                                   x-kubernetes-validations:
@@ -3361,6 +3459,8 @@ spec:
                                         in RE2 syntax
                                       rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
+                                  minItems: 1
+                                  nullable: true
                                   type: array
                                   x-kubernetes-list-map-keys:
                                   - name
@@ -3368,6 +3468,7 @@ spec:
                               type: object
                             maxItems: 8
                             minItems: 1
+                            nullable: true
                             type: array
                           name:
                             description: Name of the route in logs, metrics and errors.
@@ -3570,6 +3671,7 @@ spec:
                           rule: '!has(self.filters)||!self.filters.exists(f,(has(f.urlRewrite)&&has(f.urlRewrite.path)&&has(f.urlRewrite.path.replacePrefixMatch))||(has(f.requestRedirect)&&has(f.requestRedirect.path)&&has(f.requestRedirect.path.replacePrefixMatch)))||!has(self.matches)||self.matches.all(m,!has(m.path)||!has(m.path.type)||m.path.type==''PathPrefix'')'
                       maxItems: 16
                       minItems: 1
+                      nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
                       - name
@@ -4338,6 +4440,7 @@ spec:
                         maxLength: 43
                         type: string
                       maxItems: 32
+                      minItems: 1
                       nullable: true
                       type: array
                   required:
@@ -4896,11 +4999,10 @@ spec:
                       properties:
                         mode:
                           not: {}
-                description: Balances calls to the namespace's Services, or all TCP
-                  with `Redirect`, and encrypts them with mutual TLS between meshed
-                  pods. Listeners in `http` and `tcp` take precedence for the ports
-                  that they capture. Only new pods join or leave the mesh, but its
-                  mode and rules apply immediately.
+                description: Balances the TCP traffic of every selected pod, and encrypts
+                  it with mutual TLS between meshed pods. Listeners in `http` and
+                  `tcp` take precedence for the ports that they capture. Only new
+                  pods join or leave the mesh, but its mode and rules apply immediately.
                 nullable: true
                 properties:
                   allow:
@@ -4962,6 +5064,7 @@ spec:
                             pattern: ^[-a-z0-9]*[a-z][-a-z0-9]*$
                             x-kubernetes-int-or-string: true
                           maxItems: 64
+                          minItems: 1
                           nullable: true
                           type: array
                         requests:
@@ -5044,6 +5147,16 @@ spec:
                                 nullable: true
                                 type: string
                               path:
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      value:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        value:
+                                          not: {}
                                 description: Path to match, without the query. Defaults
                                   to any path.
                                 nullable: true
@@ -5061,6 +5174,7 @@ spec:
                                       Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
+                                    nullable: true
                                     type: string
                                 type: object
                                 x-kubernetes-validations:
@@ -5097,6 +5211,7 @@ spec:
                           admit nobody'
                         rule: has(self.from)||has(self.networks)
                     maxItems: 128
+                    minItems: 1
                     nullable: true
                     type: array
                   default:
@@ -5121,9 +5236,8 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   mode:
-                    description: Permissive uses mutual TLS wherever both pods have
-                      a sidecar, and only counts the calls that `allow` would deny.
-                      Defaults to `Permissive`.
+                    description: Strict enforces `allow`, rejects plaintext callers
+                      and never sends plaintext to the mesh's Services.
                     enum:
                     - Permissive
                     - Strict
@@ -5171,6 +5285,7 @@ spec:
                             pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
+                          minItems: 1
                           nullable: true
                           type: array
                       required:
@@ -5462,6 +5577,15 @@ spec:
                     - not:
                         properties:
                           backendTls:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        routes:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          routes:
                             not: {}
                   - anyOf:
                     - properties:
@@ -6450,6 +6574,7 @@ spec:
                         type: object
                       maxItems: 16
                       minItems: 1
+                      nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
                       - name
@@ -7912,6 +8037,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Prune=false
     helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/instance: sidecar-operator
@@ -8074,7 +8200,9 @@ spec:
                   adds their names to the pod's hosts file. Redirect installs kernel
                   rules for their IPs, so the application can listen on the same ports;
                   it uses the node agent if that is installed, and otherwise an init
-                  container with the `NET_ADMIN` capability. Defaults to HostsFile.
+                  container with the `NET_ADMIN` capability. Defaults to Redirect
+                  with `mesh`. Otherwise it defaults to HostsFile, except for a name
+                  whose calls would then miss a listener's TLS.
                 enum:
                 - HostsFile
                 - Redirect
@@ -8082,9 +8210,9 @@ spec:
                 type: string
               combine:
                 description: Adds this policy's settings to selected pods whose sidecar
-                  is configured by another policy. On conflict, the other policy wins,
-                  but meshes are merged. If every policy that selects a pod sets `combine`,
-                  the first one is the main policy.
+                  is configured by another policy. On conflict, the other policy wins.
+                  A mesh is added even without this. If every policy that selects
+                  a pod sets `combine`, the first one is the main policy.
                 type: boolean
               defaults:
                 description: Default values for policies in the selected namespaces.
@@ -8236,6 +8364,7 @@ spec:
                           - message: per must be longer than zero, and at most 24h
                             rule: duration((has(self.per)?self.per:'1s'))>duration('0s')&&duration((has(self.per)?self.per:'1s'))<=duration('24h')
                         maxItems: 8
+                        minItems: 1
                         nullable: true
                         type: array
                         x-kubernetes-list-map-keys:
@@ -8694,6 +8823,15 @@ spec:
                             not: {}
                   - anyOf:
                     - properties:
+                        routes:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          routes:
+                            not: {}
+                  - anyOf:
+                    - properties:
                         tls:
                           enum:
                           - 'any but empty: set or remove this key'
@@ -8839,6 +8977,7 @@ spec:
                                   - values
                                   type: object
                                 maxItems: 8
+                                minItems: 1
                                 nullable: true
                                 type: array
                               names:
@@ -8851,6 +8990,7 @@ spec:
                                   minLength: 1
                                   type: string
                                 maxItems: 64
+                                minItems: 1
                                 nullable: true
                                 type: array
                             type: object
@@ -8858,6 +8998,7 @@ spec:
                             - message: names or claims are required
                               rule: (has(self.names)&&size(self.names)>0)||(has(self.claims)&&size(self.claims)>0)
                           maxItems: 16
+                          minItems: 1
                           nullable: true
                           type: array
                         apiKeys:
@@ -9039,6 +9180,16 @@ spec:
                               1m
                             rule: duration((has(self.timeout)?self.timeout:'5s'))>duration('0s')&&duration((has(self.timeout)?self.timeout:'5s'))<=duration('1m')
                         jwt:
+                          allOf:
+                          - anyOf:
+                            - properties:
+                                algorithms:
+                                  enum:
+                                  - 'any but empty: set or remove this key'
+                            - not:
+                                properties:
+                                  algorithms:
+                                    not: {}
                           description: Authenticates clients by a JSON Web Token (JWT).
                           nullable: true
                           properties:
@@ -9059,6 +9210,8 @@ spec:
                                 - Ed25519
                                 type: string
                               maxItems: 9
+                              minItems: 1
+                              nullable: true
                               type: array
                             audiences:
                               description: Accepted values of the token's `aud` claim.
@@ -10547,6 +10700,7 @@ spec:
                         - message: per must be longer than zero, and at most 24h
                           rule: duration((has(self.per)?self.per:'1s'))>duration('0s')&&duration((has(self.per)?self.per:'1s'))<=duration('24h')
                       maxItems: 8
+                      minItems: 1
                       nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
@@ -10631,6 +10785,16 @@ spec:
                       description: Rules that match requests, modify them and choose
                         their sites.
                       items:
+                        allOf:
+                        - anyOf:
+                          - properties:
+                              matches:
+                                enum:
+                                - 'any but empty: set or remove this key'
+                          - not:
+                              properties:
+                                matches:
+                                  not: {}
                         properties:
                           backendRefs:
                             description: Sites and Services to split requests among.
@@ -11389,6 +11553,52 @@ spec:
                           matches:
                             description: Match conditions. Defaults to all requests.
                             items:
+                              allOf:
+                              - anyOf:
+                                - properties:
+                                    grpcMethod:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      grpcMethod:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    headers:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      headers:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    method:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      method:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    path:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      path:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    queryParams:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      queryParams:
+                                        not: {}
                               properties:
                                 grpcMethod:
                                   description: Regular expression for the method name
@@ -11429,6 +11639,8 @@ spec:
                                         in RE2 syntax
                                       rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
+                                  minItems: 1
+                                  nullable: true
                                   type: array
                                   x-kubernetes-list-map-keys:
                                   - name
@@ -11450,8 +11662,19 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
+                                  allOf:
+                                  - anyOf:
+                                    - properties:
+                                        value:
+                                          enum:
+                                          - 'any but empty: set or remove this key'
+                                    - not:
+                                        properties:
+                                          value:
+                                            not: {}
                                   description: Path to match, without the query. Defaults
                                     to any path.
+                                  nullable: true
                                   properties:
                                     type:
                                       description: How to compare the path. Defaults
@@ -11466,6 +11689,7 @@ spec:
                                         Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
+                                      nullable: true
                                       type: string
                                   type: object
                                   x-kubernetes-validations:
@@ -11502,6 +11726,8 @@ spec:
                                         in RE2 syntax
                                       rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
+                                  minItems: 1
+                                  nullable: true
                                   type: array
                                   x-kubernetes-list-map-keys:
                                   - name
@@ -11509,6 +11735,7 @@ spec:
                               type: object
                             maxItems: 8
                             minItems: 1
+                            nullable: true
                             type: array
                           name:
                             description: Name of the route in logs, metrics and errors.
@@ -11711,6 +11938,7 @@ spec:
                           rule: '!has(self.filters)||!self.filters.exists(f,(has(f.urlRewrite)&&has(f.urlRewrite.path)&&has(f.urlRewrite.path.replacePrefixMatch))||(has(f.requestRedirect)&&has(f.requestRedirect.path)&&has(f.requestRedirect.path.replacePrefixMatch)))||!has(self.matches)||self.matches.all(m,!has(m.path)||!has(m.path.type)||m.path.type==''PathPrefix'')'
                       maxItems: 16
                       minItems: 1
+                      nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
                       - name
@@ -12481,6 +12709,7 @@ spec:
                         maxLength: 43
                         type: string
                       maxItems: 32
+                      minItems: 1
                       nullable: true
                       type: array
                   required:
@@ -13039,11 +13268,10 @@ spec:
                       properties:
                         mode:
                           not: {}
-                description: Balances calls to the namespace's Services, or all TCP
-                  with `Redirect`, and encrypts them with mutual TLS between meshed
-                  pods. Listeners in `http` and `tcp` take precedence for the ports
-                  that they capture. Only new pods join or leave the mesh, but its
-                  mode and rules apply immediately.
+                description: Balances the TCP traffic of every selected pod, and encrypts
+                  it with mutual TLS between meshed pods. Listeners in `http` and
+                  `tcp` take precedence for the ports that they capture. Only new
+                  pods join or leave the mesh, but its mode and rules apply immediately.
                 nullable: true
                 properties:
                   allow:
@@ -13105,6 +13333,7 @@ spec:
                             pattern: ^[-a-z0-9]*[a-z][-a-z0-9]*$
                             x-kubernetes-int-or-string: true
                           maxItems: 64
+                          minItems: 1
                           nullable: true
                           type: array
                         requests:
@@ -13187,6 +13416,16 @@ spec:
                                 nullable: true
                                 type: string
                               path:
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      value:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        value:
+                                          not: {}
                                 description: Path to match, without the query. Defaults
                                   to any path.
                                 nullable: true
@@ -13204,6 +13443,7 @@ spec:
                                       Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
+                                    nullable: true
                                     type: string
                                 type: object
                                 x-kubernetes-validations:
@@ -13240,6 +13480,7 @@ spec:
                           admit nobody'
                         rule: has(self.from)||has(self.networks)
                     maxItems: 128
+                    minItems: 1
                     nullable: true
                     type: array
                   default:
@@ -13264,9 +13505,8 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   mode:
-                    description: Permissive uses mutual TLS wherever both pods have
-                      a sidecar, and only counts the calls that `allow` would deny.
-                      Defaults to `Permissive`.
+                    description: Strict enforces `allow`, rejects plaintext callers
+                      and never sends plaintext to the mesh's Services.
                     enum:
                     - Permissive
                     - Strict
@@ -13314,6 +13554,7 @@ spec:
                             pattern: ^([a-z0-9]+(-+[a-z0-9]+)*/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
+                          minItems: 1
                           nullable: true
                           type: array
                       required:
@@ -13634,6 +13875,15 @@ spec:
                     - not:
                         properties:
                           backendTls:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        routes:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          routes:
                             not: {}
                   - anyOf:
                     - properties:
@@ -14624,6 +14874,7 @@ spec:
                         type: object
                       maxItems: 16
                       minItems: 1
+                      nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
                       - name
@@ -16910,6 +17161,121 @@ spec:
       object.metadata.?labels.orValue({})[?'sidecar.io/inject'].orValue('') in ['enabled', 'disabled', 'false', 'no', 'off', '']
     message: label sidecar.io/inject has no effect with this value, write sidecar.io/inject=enabled
 ---
+# The CRDs reject an empty guard and an unknown field. This covers the clients that drop them before the CRDs can.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: "sidecar-operator-guards"
+  labels:
+    app.kubernetes.io/name: "sidecar-operator"
+    app.kubernetes.io/instance: "sidecar-operator"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: kubectl
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
+    resourceRules:
+    - apiGroups:
+      - sidecar.io
+      apiVersions:
+      - v1alpha1
+      operations:
+      - CREATE
+      - UPDATE
+      resources:
+      - sidecarpolicies
+      - clustersidecarpolicies
+      scope: "*"
+  variables:
+  - name: old
+    expression: "oldObject == null ? object : oldObject"
+  # Client-side apply drops a null from the object, and keeps it in this annotation.
+  - name: manifest
+    expression: >-
+      object.metadata.?annotations[?'kubectl.kubernetes.io/last-applied-configuration'].orValue('')
+  - name: hasNewManifest
+    expression: >-
+      oldObject == null || variables.manifest !=
+      oldObject.metadata.?annotations[?'kubectl.kubernetes.io/last-applied-configuration'].orValue('')
+  - name: emptyKey
+    expression: >-
+      variables.hasNewManifest ? variables.manifest.find('"(accounts|algorithms|allow|authentication|backendTls|caSecret|capture|claims|clientCa|credentialsSecret|default|endpoint|grpcMethod|headers|identity|immutable|matches|maxBodySize|mesh|method|mode|names|path|ports|queryParams|rateLimits|requests|routes|sessionPolicy|tls|to|trustedProxies|value)":null') : ''
+  - name: isStrict
+    expression: request.options.?fieldValidation.orValue('') == 'Strict'
+  # What an apply omits, its manifest omits. A patch looks the same if the key was empty or misspelled.
+  - name: isCheckedApply
+    expression: >-
+      variables.isStrict && variables.hasNewManifest
+      || object.metadata.?managedFields.orValue([]).exists(now,
+      now.operation == 'Apply' && now.manager == request.options.?fieldManager.orValue('')
+      && (variables.isStrict || !variables.old.metadata.?managedFields.orValue([]).exists(was,
+      was.operation == 'Apply' && was.manager == now.manager && was.?time == now.?time)))
+  - name: removed
+    expression: >-
+      (variables.old.?spec.?mesh.orValue(null) != null && !object.?spec.?mesh.hasValue() ? ['mesh'] : [])
+      + (variables.old.?spec.?mesh.?allow.orValue(null) != null && !object.?spec.?mesh.?allow.hasValue()
+      && object.?spec.?mesh.?default.orValue('') != 'Deny' ? ['mesh.allow'] : [])
+      + variables.old.?spec.?http.orValue([]).map(was,
+      object.?spec.?http.orValue([]).exists(now, now.name == was.name
+      && was.?sites.orValue([]).exists(site, site.?tls.orValue(null) != null
+      && (has(now.backends) || now.?sites.orValue([]).exists(s, s.name == site.name && !has(s.tls))))),
+      'http.' + string(was.name) + '.sites.tls')
+      + variables.old.?spec.?http.orValue([]).map(was, was.?authentication.orValue(null) != null
+      && object.?spec.?http.orValue([]).exists(now, now.name == was.name && !now.?authentication.hasValue()),
+      'http.' + string(was.name) + '.authentication')
+      + variables.old.?spec.?http.orValue([]).map(was, was.?authentication.?allow.orValue(null) != null
+      && object.?spec.?http.orValue([]).exists(now, now.name == was.name && !now.?authentication.?allow.hasValue()),
+      'http.' + string(was.name) + '.authentication.allow')
+      + variables.old.?spec.?http.orValue([]).map(was, was.?maxBodySize.orValue(null) != null
+      && object.?spec.?http.orValue([]).exists(now, now.name == was.name && !now.?maxBodySize.hasValue()),
+      'http.' + string(was.name) + '.maxBodySize')
+      + variables.old.?spec.?http.orValue([]).map(was, was.?rateLimits.orValue(null) != null
+      && object.?spec.?http.orValue([]).exists(now, now.name == was.name && !now.?rateLimits.hasValue()),
+      'http.' + string(was.name) + '.rateLimits')
+      + variables.old.?spec.?http.orValue([]).map(was, was.?tls.orValue(null) != null
+      && object.?spec.?http.orValue([]).exists(now, now.name == was.name && !now.?tls.hasValue()),
+      'http.' + string(was.name) + '.tls')
+      + variables.old.?spec.?http.orValue([]).map(was, was.?tls.?clientCa.orValue(null) != null
+      && object.?spec.?http.orValue([]).exists(now, now.name == was.name && !now.?tls.?clientCa.hasValue()),
+      'http.' + string(was.name) + '.tls.clientCa')
+      + variables.old.?spec.?http.orValue([]).map(was, was.?tls.?identity.orValue(null) != null
+      && object.?spec.?http.orValue([]).exists(now, now.name == was.name && !now.?tls.?identity.hasValue()),
+      'http.' + string(was.name) + '.tls.identity')
+      + variables.old.?spec.?tcp.orValue([]).map(was, was.?backendTls.orValue(null) != null
+      && object.?spec.?tcp.orValue([]).exists(now, now.name == was.name && !now.?backendTls.hasValue()),
+      'tcp.' + string(was.name) + '.backendTls')
+      + variables.old.?spec.?tcp.orValue([]).map(was, was.?backendTls.?identity.orValue(null) != null
+      && object.?spec.?tcp.orValue([]).exists(now, now.name == was.name && !now.?backendTls.?identity.hasValue()),
+      'tcp.' + string(was.name) + '.backendTls.identity')
+      + variables.old.?spec.?tcp.orValue([]).map(was, was.?tls.orValue(null) != null
+      && object.?spec.?tcp.orValue([]).exists(now, now.name == was.name && !now.?tls.hasValue()),
+      'tcp.' + string(was.name) + '.tls')
+      + variables.old.?spec.?tcp.orValue([]).map(was, was.?tls.?clientCa.orValue(null) != null
+      && object.?spec.?tcp.orValue([]).exists(now, now.name == was.name && !now.?tls.?clientCa.hasValue()),
+      'tcp.' + string(was.name) + '.tls.clientCa')
+      + variables.old.?spec.?tcp.orValue([]).map(was, was.?tls.?identity.orValue(null) != null
+      && object.?spec.?tcp.orValue([]).exists(now, now.name == was.name && !now.?tls.?identity.hasValue()),
+      'tcp.' + string(was.name) + '.tls.identity')
+  - name: confirmed
+    expression: >-
+      string(object.metadata.?annotations[?'sidecar.io/remove'].orValue('')).split(',').map(path, path.trim())
+  - name: unconfirmed
+    expression: >-
+      variables.removed.filter(path, !variables.confirmed.exists(parent, (path + '.').startsWith(parent + '.')))
+  validations:
+  - expression: variables.emptyKey == ''
+    reason: Invalid
+    messageExpression: >-
+      'the manifest has ' + variables.emptyKey + ', which would restrict nothing: set or remove this key'
+  - expression: variables.isCheckedApply || size(variables.unconfirmed) == 0
+    reason: Invalid
+    messageExpression: >-
+      'this edit removes ' + variables.unconfirmed[0] + ', as an empty or misspelled key would. Correct the key, or
+      confirm the removal with the annotation sidecar.io/remove: ' + variables.unconfirmed[0]
+---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
@@ -17017,3 +17383,17 @@ spec:
   policyName: sidecar-operator-labels
   validationActions:
   - Warn
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: "sidecar-operator-guards"
+  labels:
+    app.kubernetes.io/name: "sidecar-operator"
+    app.kubernetes.io/instance: "sidecar-operator"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: kubectl
+spec:
+  policyName: "sidecar-operator-guards"
+  validationActions:
+  - Deny

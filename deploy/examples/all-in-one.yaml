@@ -40,7 +40,6 @@ kind: SidecarPolicy
 metadata:
   name: all-in-one
 spec:
-  capture: Redirect
   http:
   # Balances each request to http://backend/.
   - name: backend

@@ -6,8 +6,8 @@
 #   kubectl -n sidecar-demo exec deploy/client -c client -- workload load --url http://backend/ --requests 300
 #   kubectl sidecar edges -n sidecar-demo
 #
-# The policy captures calls with the hosts file, which needs no privileges. docs/guides/mesh.md describes
-# `capture: Redirect`.
+# The namespace forbids NET_ADMIN, so the policy captures calls with the hosts file. docs/guides/mesh.md describes what
+# that misses, and the node agent, which makes it unnecessary.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -23,6 +23,7 @@ metadata:
   name: mesh
   namespace: sidecar-demo
 spec:
+  capture: HostsFile
   mesh: {}
 ---
 apiVersion: v1

@@ -146,14 +146,14 @@ spec:
                 - message: duration must be from 15m to 12h
                   rule: duration(self.duration)>=duration('15m')&&duration(self.duration)<=duration('12h')
               capture:
-                description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses the node agent if that is installed, and otherwise an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
+                description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses the node agent if that is installed, and otherwise an init container with the `NET_ADMIN` capability. Defaults to Redirect with `mesh`. Otherwise it defaults to HostsFile, except for a name whose calls would then miss a listener's TLS.
                 enum:
                 - HostsFile
                 - Redirect
                 nullable: true
                 type: string
               combine:
-                description: Adds this policy's settings to selected pods whose sidecar is configured by another policy. On conflict, the other policy wins, but meshes are merged. If every policy that selects a pod sets `combine`, the first one is the main policy.
+                description: Adds this policy's settings to selected pods whose sidecar is configured by another policy. On conflict, the other policy wins. A mesh is added even without this. If every policy that selects a pod sets `combine`, the first one is the main policy.
                 type: boolean
               files:
                 description: Configuration files that the sidecar keeps up to date, for applications that only read files.
@@ -465,6 +465,15 @@ spec:
                             not: {}
                   - anyOf:
                     - properties:
+                        routes:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          routes:
+                            not: {}
+                  - anyOf:
+                    - properties:
                         tls:
                           enum:
                           - 'any but empty: set or remove this key'
@@ -601,6 +610,7 @@ spec:
                                   - values
                                   type: object
                                 maxItems: 8
+                                minItems: 1
                                 nullable: true
                                 type: array
                               names:
@@ -610,6 +620,7 @@ spec:
                                   minLength: 1
                                   type: string
                                 maxItems: 64
+                                minItems: 1
                                 nullable: true
                                 type: array
                             type: object
@@ -617,6 +628,7 @@ spec:
                             - message: names or claims are required
                               rule: (has(self.names)&&size(self.names)>0)||(has(self.claims)&&size(self.claims)>0)
                           maxItems: 16
+                          minItems: 1
                           nullable: true
                           type: array
                         apiKeys:
@@ -781,6 +793,16 @@ spec:
                           - message: timeout must be longer than zero, and at most 1m
                             rule: duration((has(self.timeout)?self.timeout:'5s'))>duration('0s')&&duration((has(self.timeout)?self.timeout:'5s'))<=duration('1m')
                         jwt:
+                          allOf:
+                          - anyOf:
+                            - properties:
+                                algorithms:
+                                  enum:
+                                  - 'any but empty: set or remove this key'
+                            - not:
+                                properties:
+                                  algorithms:
+                                    not: {}
                           description: Authenticates clients by a JSON Web Token (JWT).
                           nullable: true
                           properties:
@@ -800,6 +822,8 @@ spec:
                                 - Ed25519
                                 type: string
                               maxItems: 9
+                              minItems: 1
+                              nullable: true
                               type: array
                             audiences:
                               description: Accepted values of the token's `aud` claim.
@@ -2128,6 +2152,7 @@ spec:
                         - message: per must be longer than zero, and at most 24h
                           rule: duration((has(self.per)?self.per:'1s'))>duration('0s')&&duration((has(self.per)?self.per:'1s'))<=duration('24h')
                       maxItems: 8
+                      minItems: 1
                       nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
@@ -2203,6 +2228,16 @@ spec:
                     routes:
                       description: Rules that match requests, modify them and choose their sites.
                       items:
+                        allOf:
+                        - anyOf:
+                          - properties:
+                              matches:
+                                enum:
+                                - 'any but empty: set or remove this key'
+                          - not:
+                              properties:
+                                matches:
+                                  not: {}
                         properties:
                           backendRefs:
                             description: Sites and Services to split requests among. Defaults to the listener's sites, in failover order.
@@ -2912,6 +2947,52 @@ spec:
                           matches:
                             description: Match conditions. Defaults to all requests.
                             items:
+                              allOf:
+                              - anyOf:
+                                - properties:
+                                    grpcMethod:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      grpcMethod:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    headers:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      headers:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    method:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      method:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    path:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      path:
+                                        not: {}
+                              - anyOf:
+                                - properties:
+                                    queryParams:
+                                      enum:
+                                      - 'any but empty: set or remove this key'
+                                - not:
+                                    properties:
+                                      queryParams:
+                                        not: {}
                               properties:
                                 grpcMethod:
                                   description: Regular expression for the method name of a gRPC call, which is the last segment of its path.
@@ -2947,6 +3028,8 @@ spec:
                                     - message: value must be a regular expression in RE2 syntax
                                       rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
+                                  minItems: 1
+                                  nullable: true
                                   type: array
                                   x-kubernetes-list-map-keys:
                                   - name
@@ -2967,7 +3050,18 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
+                                  allOf:
+                                  - anyOf:
+                                    - properties:
+                                        value:
+                                          enum:
+                                          - 'any but empty: set or remove this key'
+                                    - not:
+                                        properties:
+                                          value:
+                                            not: {}
                                   description: Path to match, without the query. Defaults to any path.
+                                  nullable: true
                                   properties:
                                     type:
                                       description: How to compare the path. Defaults to `PathPrefix`.
@@ -2980,6 +3074,7 @@ spec:
                                       description: Path or regular expression to match. Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
+                                      nullable: true
                                       type: string
                                   type: object
                                   x-kubernetes-validations:
@@ -3012,6 +3107,8 @@ spec:
                                     - message: value must be a regular expression in RE2 syntax
                                       rule: '!has(self.type)||self.type!=''RegularExpression''||(''''.matches(self.value)?true:true)'
                                   maxItems: 8
+                                  minItems: 1
+                                  nullable: true
                                   type: array
                                   x-kubernetes-list-map-keys:
                                   - name
@@ -3019,6 +3116,7 @@ spec:
                               type: object
                             maxItems: 8
                             minItems: 1
+                            nullable: true
                             type: array
                           name:
                             description: Name of the route in logs, metrics and errors.
@@ -3195,6 +3293,7 @@ spec:
                           rule: '!has(self.filters)||!self.filters.exists(f,(has(f.urlRewrite)&&has(f.urlRewrite.path)&&has(f.urlRewrite.path.replacePrefixMatch))||(has(f.requestRedirect)&&has(f.requestRedirect.path)&&has(f.requestRedirect.path.replacePrefixMatch)))||!has(self.matches)||self.matches.all(m,!has(m.path)||!has(m.path.type)||m.path.type==''PathPrefix'')'
                       maxItems: 16
                       minItems: 1
+                      nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
                       - name
@@ -3876,6 +3975,7 @@ spec:
                         maxLength: 43
                         type: string
                       maxItems: 32
+                      minItems: 1
                       nullable: true
                       type: array
                   required:
@@ -4378,7 +4478,7 @@ spec:
                       properties:
                         mode:
                           not: {}
-                description: Balances calls to the namespace's Services, or all TCP with `Redirect`, and encrypts them with mutual TLS between meshed pods. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only new pods join or leave the mesh, but its mode and rules apply immediately.
+                description: Balances the TCP traffic of every selected pod, and encrypts it with mutual TLS between meshed pods. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only new pods join or leave the mesh, but its mode and rules apply immediately.
                 nullable: true
                 properties:
                   allow:
@@ -4438,6 +4538,7 @@ spec:
                             pattern: ^[-a-z0-9]*[a-z][-a-z0-9]*$
                             x-kubernetes-int-or-string: true
                           maxItems: 64
+                          minItems: 1
                           nullable: true
                           type: array
                         requests:
@@ -4516,6 +4617,16 @@ spec:
                                 nullable: true
                                 type: string
                               path:
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      value:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        value:
+                                          not: {}
                                 description: Path to match, without the query. Defaults to any path.
                                 nullable: true
                                 properties:
@@ -4530,6 +4641,7 @@ spec:
                                     description: Path or regular expression to match. Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
+                                    nullable: true
                                     type: string
                                 type: object
                                 x-kubernetes-validations:
@@ -4562,6 +4674,7 @@ spec:
                         message: 'from or networks is required: write from: [] to admit nobody'
                         rule: has(self.from)||has(self.networks)
                     maxItems: 128
+                    minItems: 1
                     nullable: true
                     type: array
                   default:
@@ -4584,7 +4697,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   mode:
-                    description: Permissive uses mutual TLS wherever both pods have a sidecar, and only counts the calls that `allow` would deny. Defaults to `Permissive`.
+                    description: Strict enforces `allow`, rejects plaintext callers and never sends plaintext to the mesh's Services.
                     enum:
                     - Permissive
                     - Strict
@@ -4629,6 +4742,7 @@ spec:
                             pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
+                          minItems: 1
                           nullable: true
                           type: array
                       required:
@@ -4899,6 +5013,15 @@ spec:
                     - not:
                         properties:
                           backendTls:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        routes:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          routes:
                             not: {}
                   - anyOf:
                     - properties:
@@ -5794,6 +5917,7 @@ spec:
                         type: object
                       maxItems: 16
                       minItems: 1
+                      nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
                       - name

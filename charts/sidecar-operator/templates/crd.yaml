@@ -5,7 +5,7 @@
 {{- if ne (toString $crd.kind) "CustomResourceDefinition" }}
 {{- fail (printf "files/%s.yaml is not a CRD: run charts/generate" $file) }}
 {{- end }}
-{{- $_ := set $crd.metadata "annotations" (dict "helm.sh/resource-policy" "keep") }}
+{{- $_ := set $crd.metadata "annotations" (dict "helm.sh/resource-policy" "keep" "argocd.argoproj.io/sync-options" "Prune=false") }}
 {{- $_ := set $crd.metadata "labels" (include "sidecar-operator.labels" $ | fromYaml) }}
 ---
 {{ toYaml $crd }}

@@ -174,8 +174,7 @@ pub mod annotations {
     /// Set by the webhook: host names that the policy asks to intercept but that bypass the sidecar in this
     /// pod, with the reasons, as JSON.
     pub const NOT_INTERCEPTED_HOSTS: &str = "sidecar.io/not-captured";
-    /// Set by the webhook: the metrics ports of captured Services that the sidecar leaves to the pod, which uses
-    /// them itself, separated by commas.
+    /// Has no effect, but pod manifests that users have saved may carry it.
     pub const SHARED_PORTS: &str = "sidecar.io/shared-ports";
     /// Set by the webhook: the redirected Services and their IPs, as JSON.
     pub const REDIRECTED_SERVICES: &str = "sidecar.io/redirected";

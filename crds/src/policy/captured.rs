@@ -20,18 +20,17 @@ const MAX_HOSTNAMES: u32 = 1;
 
 /// How the sidecar intercepts traffic to Services: through the pod's hosts file, or through kernel redirect
 /// rules.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub enum CaptureMode {
-    #[default]
     HostsFile,
     Redirect,
 }
 
-impl CaptureMode {
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-    pub(super) fn is_hosts_file(&self) -> bool {
-        *self == Self::HostsFile
+impl super::SidecarPolicySpec {
+    /// Returns `true` if all of the policy's pods need redirect rules. A mesh does, unless `HostsFile` is written.
+    pub fn redirects(&self) -> bool {
+        self.capture.map_or(self.mesh.is_some(), |capture| capture == CaptureMode::Redirect)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The `mesh` block of a policy.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::form::NAME_PATTERN;
 use crate::{
@@ -18,7 +18,7 @@ const SERVICE_PATTERN: &str = "^([a-z0-9]+(-+[a-z0-9]+)*/)?[a-z0-9]+(-+[a-z0-9]+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MeshSpec {
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "access_with_implied_mode")]
     pub access: MeshAccess,
 
     /// Other namespaces whose Services Strict mode never calls in plaintext, and the hosts file captures. Each
@@ -40,8 +40,8 @@ pub struct MeshSpec {
     )]
     pub exclude: Vec<String>,
 
-    /// TCP ports that bypass the sidecar in both directions, with no encryption and no access rules. Needs
-    /// `capture: Redirect`, and applies to new pods.
+    /// TCP ports that bypass the sidecar in both directions, with no encryption and no access rules. Applies to
+    /// new pods, and not with `capture: HostsFile`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_ITEMS_PER_MESH_RULE),
@@ -50,9 +50,15 @@ pub struct MeshSpec {
     )]
     pub skip_ports: Vec<u16>,
 
-    /// Networks that the application calls without the sidecar. Needs `capture: Redirect`, and applies to new
-    /// pods.
+    /// Networks that the application calls without the sidecar. Applies to new pods, and not with
+    /// `capture: HostsFile`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "set"))]
     pub skip_networks: Vec<IpNetwork>,
+}
+
+fn access_with_implied_mode<'de, D: Deserializer<'de>>(deserializer: D) -> Result<MeshAccess, D::Error> {
+    let mut access = MeshAccess::deserialize(deserializer)?;
+    access.imply_mode();
+    Ok(access)
 }

@@ -230,7 +230,7 @@ pub struct SidecarPolicySpec {
     pub priority: i32,
 
     /// Adds this policy's settings to selected pods whose sidecar is configured by another policy. On
-    /// conflict, the other policy wins, but meshes are merged. If every policy that selects a pod sets
+    /// conflict, the other policy wins. A mesh is added even without this. If every policy that selects a pod sets
     /// `combine`, the first one is the main policy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub combine: bool,
@@ -242,11 +242,13 @@ pub struct SidecarPolicySpec {
     /// How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file.
     /// Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses
     /// the node agent if that is installed, and otherwise an init container with the `NET_ADMIN` capability.
-    /// Defaults to HostsFile.
-    #[serde(default, skip_serializing_if = "CaptureMode::is_hosts_file")]
-    pub capture: CaptureMode,
+    /// Defaults to Redirect with `mesh`. Otherwise it defaults to HostsFile, except for a name whose calls would
+    /// then miss a listener's TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "CaptureMode")]
+    pub capture: Option<CaptureMode>,
 
-    /// Balances calls to the namespace's Services, or all TCP with `Redirect`, and encrypts them with mutual TLS
+    /// Balances the TCP traffic of every selected pod, and encrypts it with mutual TLS
     /// between meshed pods. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only
     /// new pods join or leave the mesh, but its mode and rules apply immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -28,11 +28,17 @@ const ANY_ACCOUNT: &str = "*";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MeshAccess {
-    /// Permissive uses mutual TLS wherever both pods have a sidecar, and only counts the calls that `allow`
-    /// would deny. Strict never sends plaintext to the mesh's Services and enforces `allow`. With
-    /// `capture: Redirect`, Strict also rejects plaintext callers. Defaults to `Permissive`.
-    #[serde(skip_serializing_if = "is_default")]
-    pub mode: MeshMode,
+    /// Strict enforces `allow`, rejects plaintext callers and never sends plaintext to the mesh's Services.
+    /// Permissive only counts the calls that `allow` would deny, and sends plaintext if a tunnel fails. Without a
+    /// mode, `allow` or `default: Deny` means Strict. Without those too, every caller is served, but a meshed pod
+    /// is never called in plaintext.
+    #[serde(rename = "mode", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "MeshMode")]
+    pub written_mode: Option<MeshMode>,
+
+    /// The mode if none is written. See [`Self::imply_mode`].
+    #[serde(skip)]
+    pub implied_mode: MeshMode,
 
     /// Whether a ServiceAccount that no rule names in `to` admits every identity, or none. Defaults to `Allow`.
     #[serde(skip_serializing_if = "is_default")]
@@ -201,6 +207,28 @@ pub enum MeshDecision<'a> {
 }
 
 impl MeshAccess {
+    pub fn mode(&self) -> MeshMode {
+        self.written_mode.unwrap_or(self.implied_mode)
+    }
+
+    /// Returns `true` if calls between meshed pods may fall back to plaintext, which a user must ask for.
+    pub fn allows_downgrade(&self) -> bool {
+        self.written_mode == Some(MeshMode::Permissive)
+    }
+
+    /// Returns `true` if some caller with an identity is not admitted.
+    pub fn has_rules(&self) -> bool {
+        self.default == MeshDefault::Deny || !self.allow.is_empty()
+    }
+
+    /// Makes rules without a mode Strict. That is for what a user has written. The operator writes `Strict` into a
+    /// configuration, in which rules without a mode are the dry run of one of several policies.
+    pub fn imply_mode(&mut self) {
+        if self.written_mode.is_none() && self.has_rules() {
+            self.implied_mode = MeshMode::Strict;
+        }
+    }
+
     pub fn decide(&self, call: &MeshCall<'_>) -> MeshDecision<'_> {
         let mut rules = self.allow.iter().filter(|rule| names_account(&rule.to, call.callee)).peekable();
         let is_unrestricted = self.default == MeshDefault::Allow && rules.peek().is_none();

@@ -48,8 +48,7 @@ async fn meshed_by_six_lines_and_one_label() -> Result<()> {
 
 async fn check_edges(ns: &Namespace) -> Result<()> {
     let url = ["http://frontend/echo".to_owned()];
-    // The frontend responds with a 200 even if its call to the backend fails. On a busy node, Permissive mode
-    // may send the first calls in plaintext.
+    // The frontend responds with a 200 even if its call to the backend fails.
     eventually(PROPAGATION_TIMEOUT, "the backend echoes a message over mutual TLS", async || {
         let responses = send(ns, "client", &url, "greeting").await?;
         ensure!(responses[&url[0]].as_ref().is_ok_and(|body| body.contains("greeting")), "{responses:?}");

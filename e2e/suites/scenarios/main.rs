@@ -25,6 +25,7 @@ mod names;
 mod platform;
 mod pods;
 mod port_forward;
+mod protection;
 mod references;
 mod routes;
 mod tcp;

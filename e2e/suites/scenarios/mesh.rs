@@ -1,4 +1,4 @@
-//! The mesh in its default form: `mesh: {}`, with the hosts file.
+//! The mesh with the hosts file.
 
 use anyhow::{Context, Result, ensure};
 use crds::{
@@ -69,7 +69,6 @@ async fn check_encryption(ns: &Namespace) -> Result<()> {
         protocol,
         transport: EdgeTransport::Tls,
     });
-    // On a busy node, Permissive mode may send the first calls in plaintext.
     eventually(PROPAGATION_TIMEOUT, "all three protocols use mutual TLS", async || {
         wait_until_served(ns, "client", &protocol_urls("web", 80), "order").await?;
         let edges = fetch_report(ns, "client").await?.edges;

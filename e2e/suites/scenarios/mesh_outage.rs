@@ -25,7 +25,7 @@ async fn calls_continue_without_control_plane() -> Result<()> {
 
 async fn check_outage(ns: &Namespace, other: &Namespace) -> Result<()> {
     let mut capture = PacketCapture::start(&ns.cluster).await?;
-    // This mesh is Permissive, so it would serve a caller that fell back to plaintext.
+    // This mesh is not Strict, so it would serve a caller that fell back to plaintext.
     other.apply_policy(&mesh_policy("Redirect", json!({}))).await?;
     other.apply(&["used", "unused"].map(|name| protocols_service(name, "api"))).await?;
     other.apply(&["api", "worker"].map(|name| with_injection_enabled(protocols_deployment(name, 1)))).await?;

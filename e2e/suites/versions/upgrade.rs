@@ -57,6 +57,49 @@ async fn pods_with_undeclared_image_keep_their_traffic_and_are_outdated() -> Res
     .await
 }
 
+/// The previous defaults were the hosts file and a dry run of the rules, which deny every call here.
+#[tokio::test]
+async fn changelog_steps_keep_mesh_that_relies_on_previous_defaults() -> Result<()> {
+    with_exclusive_cluster("defaults", async |ns| {
+        let operator = install_previous(ns, PREVIOUS_VERSION).await?;
+        ns.with_extra_namespace(&[(crds::names::labels::POD_SECURITY, "restricted")], async |ns| {
+            let mut policy = testkit::manifests::policy(POLICY_NAME, &[]);
+            policy["spec"]["mesh"] = json!({"default": "Deny"});
+            ns.apply(&[protocols_service("web", "web")]).await?;
+            ns.apply_policy(&policy).await?;
+            ns.enable_injection().await?;
+            ns.apply(&[protocols_deployment("web", 1)]).await?;
+            ns.wait_for_rollout("web").await?;
+            let old_client = start_load(ns, "old-client").await?;
+            let check =
+                async || ns.cluster.plugin(&["check", "-n", &ns.name]).await.map(|output| output.stdout);
+            let report = check().await?;
+            ensure!(report.contains("forbids NET_ADMIN"), "the new plugin predicts no rejection: {report}");
+
+            policy["spec"]["capture"] = json!("HostsFile");
+            policy["spec"]["mesh"]["mode"] = json!("Permissive");
+            ns.apply_policy(&policy).await?;
+            let report = check().await?;
+            ensure!(!report.contains("forbids NET_ADMIN"), "{report}");
+            operator.install(&[]).await?;
+            let new_client = start_load(ns, "new-client").await?;
+            ns.kubectl(&["rollout", "restart", "deployment/web"], "").await?.require_success()?;
+            let servers = ns.wait_for_rollout("web").await?;
+            for client in [old_client, new_client] {
+                wait_until_served_by(&client, &servers).await?;
+                client.ensure_no_failures().await?;
+            }
+            let events = ns
+                .kubectl(&["get", "events", "--field-selector=reason=FailedCreate", "-o", "name"], "")
+                .await?;
+            ensure!(events.require_success()?.stdout.is_empty(), "a pod was rejected");
+            Ok(())
+        })
+        .await
+    })
+    .await
+}
+
 async fn install_previous<'a>(ns: &'a Namespace, sidecar_version: &str) -> Result<Operator<'a>> {
     let chart = load_previous_versions(ns).await?.join("chart");
     let operator = Operator::new(&ns.cluster);

@@ -7,7 +7,7 @@ use crds::{names, policy::SidecarPolicy};
 use kube::Client;
 use operator_injection::{
     index::{Index, ObjectKey, PolicyInfo},
-    inject::select::is_mesh_only,
+    inject::select::{adds_only_mesh, is_mesh_only},
     resolve::deleted::{LastAppliedConfig, can_rebuild_config},
 };
 use parking_lot::Mutex;
@@ -166,7 +166,11 @@ impl ConfigWriter {
     /// it to another policy.
     pub(super) fn blocked_condition(&self, policy: &PolicyInfo) -> Option<ConditionUpdate> {
         let parsed = policy.policy.as_ref().ok().filter(|policy| policy.spec.mesh.is_some())?;
-        let needed = if is_mesh_only(parsed) { AppliedPart::Mesh } else { AppliedPart::ValidPolicies };
+        let needed = if is_mesh_only(parsed) || adds_only_mesh(parsed) {
+            AppliedPart::Mesh
+        } else {
+            AppliedPart::ValidPolicies
+        };
         let by_policy = self.index.pods_by_policy(&policy.key.namespace);
         let states = self.states.lock();
         by_policy.combined_policy_names().iter().find_map(|name| {

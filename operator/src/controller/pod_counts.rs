@@ -18,7 +18,7 @@ use operator_injection::{
     index::{ConfigSyncState, Index, MetadataMap, ObjectKey, PodInfo},
     inject::{
         InjectSettings,
-        captured::{RedirectedServices, is_shared_port, names::captured_service_ports},
+        captured::{RedirectedServices, names::captured_service_ports},
         cluster::ClusterInfo,
         mesh_drift::MeshDrift,
         pod_profile::PodProfile,
@@ -285,7 +285,6 @@ fn is_missing_captured_port(pod: &PodInfo, captured: &[CapturedPort]) -> bool {
     captured.iter().any(|expected| {
         let mut same_name = recorded.iter().filter(|port| port.name == expected.name).peekable();
         same_name.peek().is_some()
-            && !is_shared_port(&pod.annotations, expected.port)
             && same_name.all(|port| (port.port, port.transport) != (expected.port, expected.transport))
     })
 }
@@ -441,8 +440,6 @@ mod tests {
             "client",
             &[&injected[..], &[(annotations::INTERCEPTED_PORTS, captured)]].concat(),
         );
-        let shared = [(annotations::INTERCEPTED_PORTS, captured), (annotations::SHARED_PORTS, "8000,9090")];
-        testing::add_pod(&index, "shop", "exporter", &[&injected[..], &shared].concat());
         let outdated = |ports: &[(&str, u16)]| {
             testing::add_service(&index, "shop", "web", ports);
             let drifted = drifted_pods(&key, &policy, &index, &settings);

@@ -16,7 +16,8 @@ use super::support::*;
 
 /// Creates the policy `mesh` and one meshed pod.
 async fn create_mesh(client: &Client, namespace: &str, mesh: Value) -> anyhow::Result<()> {
-    let policy = SidecarPolicy::new("mesh", serde_json::from_value(json!({"mesh": mesh}))?);
+    let policy =
+        SidecarPolicy::new("mesh", serde_json::from_value(json!({"capture": "HostsFile", "mesh": mesh}))?);
     create(client, namespace, &policy).await?;
     let annotations = [
         ("sidecar.io/injected-policy", "mesh"),
@@ -36,8 +37,9 @@ async fn wait_for_directory(
         let text = map.data.iter().flatten().next_back().map_or("", |(_, text)| text.as_str());
         parse_config(text).is_some_and(|config| {
             let mesh = config.mesh.as_ref();
-            mesh.map(|mesh| (mesh.access.mode, mesh.services.iter().map(|service| &*service.name).collect()))
-                == expected
+            mesh.map(|mesh| {
+                (mesh.access.mode(), mesh.services.iter().map(|service| &*service.name).collect())
+            }) == expected
         })
     };
     wait_for_object(client, namespace, "sidecar-mesh", &format!("{expected:?}"), has_directory)

@@ -122,7 +122,7 @@ impl<'a> Fixture<'a> {
                     port: 80,
                     port_names: &[],
                 };
-                access.mode != MeshMode::Strict || access.decide(&call) == MeshDecision::Allow
+                access.mode() != MeshMode::Strict || access.decide(&call) == MeshDecision::Allow
             });
             ensure!(admitted == expected, "it admits {admitted:?}");
             Ok(Some(text))
@@ -336,10 +336,10 @@ async fn cluster_policy_reports_account_unused_in_all_namespaces() -> Result<()>
 #[tokio::test]
 async fn policy_that_loses_pods_names_fix() -> Result<()> {
     let fixture = Fixture::new().await?;
-    fixture.edit("mesh", json!({"combine": false, "priority": -1}))?;
+    fixture.edit("mesh", json!({"combine": false, "priority": -1, "kv": {}}))?;
     let message = fixture.wait_for("mesh", "Conflicted", ("True", "Shadowed")).await?;
     assert!(
-        message.contains("/db gets policy team instead and leaves this mesh. Set `combine: true`"),
+        message.contains("ignored, except for its mesh,") && message.contains("Set `combine: true`"),
         "{message}"
     );
     fixture.edit("mesh", json!({"priority": 1, "kv": {}}))?;

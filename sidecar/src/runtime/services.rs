@@ -166,9 +166,9 @@ impl Services {
         );
         if let Some(mesh) = self.listeners.mesh_state() {
             mesh.wait_until_configured().await;
-            // A Strict pod without an identity can neither call nor be called, so it must not replace a
-            // working one in a rollout. The startup probe limits this wait.
-            if mesh.is_strict() {
+            // Without an identity, the pod can neither call nor be called within the mesh, so it must not replace
+            // a working one in a rollout. The startup probe limits this wait.
+            if mesh.needs_identity() {
                 self.identity.wait_for_certificate().await;
             }
             mesh.wait_for_first_answers().await;

@@ -76,9 +76,7 @@ async fn run(layout: Layout, mode: Option<MeshMode>) -> Result<()> {
         // All pods keep checking the backends, which must not raise any alarm.
         let allow = json!([{"to": ["server"], "from": [format!("{}/client", ns.name)]}]);
         let warnings = apply(ns, &layout.policies(Some(json!({"mode": mode, "allow": allow})))).await?;
-        let is_expected =
-            |line: &str| mode == MeshMode::Permissive && line.contains(reports::PERMISSIVE_RULES);
-        ensure!(warnings.iter().all(|line| is_expected(line)), "{warnings:?}");
+        ensure!(warnings.is_empty(), "{warnings:?}");
         if mode == MeshMode::Strict {
             wait_for_healthy_backends(ns, "other", 0).await?;
         }

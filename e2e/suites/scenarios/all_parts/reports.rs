@@ -22,8 +22,6 @@ use super::{CALLS, TIMEOUT};
 /// Each Service, and the field that counts its calls.
 const SERVICES: [(&str, &str); 3] = [("db", "connections"), ("minio", "requests"), ("web", "requests")];
 const OPERATOR_PAGE_PORT: u16 = 8080;
-/// Part of the warning for rules in Permissive mode, which is the only one that these scenarios may get.
-pub(super) const PERMISSIVE_RULES: &str = "allow denies nothing in Permissive mode";
 
 pub(super) async fn ensure_only_client_is_counted(ns: &Namespace) -> Result<()> {
     let edge = json!({
@@ -85,10 +83,6 @@ async fn wait_for_conditions(ns: &Namespace, mode: Option<MeshMode>) -> Result<(
                     if mode == Some(MeshMode::Strict) { "True" } else { "False" },
                 );
             }
-            let has_rules = policy.spec.mesh.as_ref().is_some_and(|mesh| !mesh.access.allow.is_empty());
-            if has_rules && mode == Some(MeshMode::Permissive) {
-                expected.insert(conditions::EFFECTIVE, "False");
-            }
             let actual: BTreeMap<&str, &str> =
                 status.conditions.iter().map(|condition| (&*condition.type_, &*condition.status)).collect();
             ensure!(status.conditions.iter().all(|condition| condition.reason != "NoSidecars"), "{status:?}");
@@ -100,7 +94,7 @@ async fn wait_for_conditions(ns: &Namespace, mode: Option<MeshMode>) -> Result<(
     .await
 }
 
-/// Waits until `check` finds nothing but problems with this code, if any, and the warning for Permissive rules.
+/// Waits until `check` finds nothing but problems with this code, if any.
 pub(super) async fn ensure_check_finds(ns: &Namespace, code: Option<&str>, passes: bool) -> Result<()> {
     eventually(PROPAGATION_TIMEOUT, &format!("`check` finds {code:?}"), async || {
         let command = format!("kubectl sidecar check -n {} -o json", ns.name);
@@ -108,8 +102,7 @@ pub(super) async fn ensure_check_finds(ns: &Namespace, code: Option<&str>, passe
         let list = |key: &str| report[key].as_array().cloned().unwrap_or_default();
         let problems = list("problems");
         let not_ok = list("findings").iter().filter(|finding| finding["severity"] != "ok").count();
-        let unexpected = problems.iter().filter(|problem| !problem.to_string().contains(PERMISSIVE_RULES));
-        let codes: BTreeSet<_> = unexpected.filter_map(|problem| problem["code"].as_str()).collect();
+        let codes: BTreeSet<_> = problems.iter().filter_map(|problem| problem["code"].as_str()).collect();
         ensure!(
             codes.into_iter().eq(code) && not_ok == problems.len() && report["passed"] == passes,
             "{report:#}"
@@ -131,10 +124,7 @@ async fn ensure_page_has_no_problem(ns: &Namespace) -> Result<()> {
         let rows: Vec<_> =
             page.split(&row_start).skip(1).filter_map(|rest| rest.split("</tr>").next()).collect();
         // A problem has a message in the last cell, or a link to its remedy.
-        let is_healthy = |row: &&str| {
-            (row.ends_with(r#"<td class="wide"></td>"#) && !row.contains("href"))
-                || row.contains(PERMISSIVE_RULES)
-        };
+        let is_healthy = |row: &&str| row.ends_with(r#"<td class="wide"></td>"#) && !row.contains("href");
         ensure!(!rows.is_empty() && rows.iter().all(is_healthy), "{rows:?}");
         Ok(Some(()))
     })
@@ -145,8 +135,6 @@ async fn ensure_no_warning_events(ns: &Namespace) -> Result<()> {
     let params = ListParams::default().fields("involvedObject.kind=SidecarPolicy");
     let events = ns.api::<Event>().list(&params).await?.items;
     let warnings = events.iter().filter(|event| event.type_.as_deref() != Some("Normal"));
-    let warnings =
-        warnings.filter(|event| !event.message.as_ref().is_some_and(|text| text.contains(PERMISSIVE_RULES)));
     let warnings: Vec<_> =
         warnings.map(|event| (&event.involved_object.name, &event.reason, &event.message)).collect();
     ensure!(!events.is_empty() && warnings.is_empty(), "{warnings:?}");

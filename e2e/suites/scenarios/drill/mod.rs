@@ -57,7 +57,6 @@ mod long {
         denied_caller,
         rule_with_service_port,
         rule_with_accounts_and_networks,
-        default_deny_in_permissive_mode,
         unmeshed_caller_in_strict_mode,
         unmeshed_caller_in_permissive_mode,
         sidecar_out_of_memory,

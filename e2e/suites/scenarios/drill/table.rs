@@ -424,12 +424,6 @@ pub(super) fn rule_with_accounts_and_networks() -> Row {
     harmless_mistake(strict(&[rule]), strict(&[wide]), &["networks"])
 }
 
-pub(super) fn default_deny_in_permissive_mode() -> Row {
-    let allow = json!([{"to": ["cart"], "from": ["./web"]}]);
-    let in_mode = |mode: &str| json!({"mesh": {"mode": mode, "default": "Deny", "allow": allow}});
-    harmless_mistake(in_mode("Strict"), in_mode("Permissive"), &["permissive"])
-}
-
 pub(super) fn unmeshed_caller_in_strict_mode() -> Row {
     Row {
         setup: servers(strict(&[]), 1),
@@ -574,25 +568,14 @@ pub(super) fn pods_older_than_policy() -> Row {
 }
 
 pub(super) fn restricted_namespace() -> Row {
-    // The hosts file cannot capture a port that the caller listens on.
-    let mut web = with_injection_enabled(client(CALL_CART));
-    web["spec"]["template"]["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80}]);
     Row {
-        setup: vec![Apply(cart_service()), ApplyPolicy(policy(json!({})))],
+        setup: servers(json!({}), 1),
         fault: vec![
             LabelNamespace("pod-security.kubernetes.io/enforce=restricted"),
-            Deploy(vec![with_injection_enabled(cart(1))]),
-            Deploy(vec![web]),
+            Apply(with_injection_enabled(client(CALL_CART))),
         ],
-        client_sees: Some(Success),
-        diagnosis: Some(Diagnosis {
-            fix_words: &["agent"],
-            forbidden_words: &["set capture", "use capture"],
-            // The Conflicted condition names the port that the hosts file cannot capture.
-            related: &[PlaintextCalls, PolicyWarning],
-            ..Diagnosis::warning(&[RedirectUnavailable], WEB_OR_POLICY)
-        }),
-        fix: vec![InstallNodeAgent, Restart("cart"), Restart(CLIENT), WaitUntilServed],
+        diagnosis: Some(Diagnosis { words: &["NET_ADMIN"], ..Diagnosis::error(&[PodsRejected], WEB) }),
+        fix: vec![InstallNodeAgent, Restart(CLIENT), WaitUntilServed],
         ..Row::default()
     }
 }

@@ -68,9 +68,9 @@ pub(in crate::controller) fn report_mutual_tls(
         return;
     }
     let are_all_strict =
-        !pods.is_empty() && pods.iter().all(|pod| pod.effective.spec.access.mode == MeshMode::Strict);
+        !pods.is_empty() && pods.iter().all(|pod| pod.effective.spec.access.mode() == MeshMode::Strict);
     let unmeshed_services = describe_unmeshed_services(policy, mesh, &pods, index);
-    let update = match mesh.access.mode {
+    let update = match mesh.access.mode() {
         MeshMode::Permissive if !are_all_strict => permissive_condition(&pods, unmeshed_services),
         MeshMode::Permissive | MeshMode::Strict => {
             let gaps = [
@@ -85,7 +85,7 @@ pub(in crate::controller) fn report_mutual_tls(
     let is_worse = updates.enforced.as_ref().is_none_or(|enforced| {
         enforced.status == ConditionStatus::Unknown && update.status == ConditionStatus::False
     });
-    if mesh.access.mode == MeshMode::Strict && is_bypassable && is_worse {
+    if mesh.access.mode() == MeshMode::Strict && is_bypassable && is_worse {
         let message = "calls can bypass the mesh's mutual TLS and its allow rules: see MutualTLS";
         updates.enforced = Some(ConditionUpdate::new(update.status, update.reason, message));
     }
@@ -154,10 +154,10 @@ fn find_direct_listeners(spec: &SidecarPolicySpec) -> Arc<[String]> {
 
 fn removed_mesh_condition(pods: &[MeshPod]) -> Option<ConditionUpdate> {
     let is_strict =
-        |pod: &MeshPod| pod.is_transparent() && pod.effective.spec.access.mode == MeshMode::Strict;
+        |pod: &MeshPod| pod.is_transparent() && pod.effective.spec.access.mode() == MeshMode::Strict;
     if let Some((count, pod)) = find_pods(pods, is_strict) {
         let message = format!(
-            "the mesh was removed, but {} still in Strict mode, which rejects the calls of new pods: set `mesh: {{}}` \
+            "the mesh was removed, but {} still in Strict mode, which rejects the calls of new pods: set `mesh: {{mode: Permissive}}` \
              first, or restart them, for example pod {}",
             pluralize(count, "pod is", "pods are"),
             pod.info.name
@@ -226,8 +226,8 @@ fn describe_unmeshed_services(
         .map(|member| format!("{}/{}", member.namespace, member.name))
         .collect();
     (!names.is_empty()).then(|| format!(
-        "{} unmeshed pods, which accept plaintext and which Strict mode does not call: {}. Mesh them, with \
-         `combine: true` in this policy if another one selects them, or use mesh.exclude",
+        "{} unmeshed pods, which accept plaintext and which Strict mode does not call: {}. Mesh them, or use \
+         mesh.exclude",
         pluralize(members.len(), "Service has", "Services have"),
         names.join(", ")
     ))
@@ -243,7 +243,7 @@ fn describe_overridden_pods(policy: &ObjectKey, mesh: &MeshSpec, pods: &[MeshPod
             return Some(format!("pod {name} started without this policy, and lacks its rules: restart it"));
         }
         let preceding = pod.effective.blocks.iter().take_while(|block| block.policy != policy.name);
-        preceding.filter(|block| [mesh.access.mode, block.spec.access.mode] == [MeshMode::Strict; 2]).find_map(|block| {
+        preceding.filter(|block| [mesh.access.mode(), block.spec.access.mode()] == [MeshMode::Strict; 2]).find_map(|block| {
             let field = *extra_plaintext_fields(&block.spec, mesh).first()?;
             Some(format!(
                 "in pod {name}, {field} of policy {} permits more plaintext: remove it there, or add it to this policy",

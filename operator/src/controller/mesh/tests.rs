@@ -226,7 +226,7 @@ fn service_change_requeues_only_covering_mesh() {
 fn oversized_directory_is_rejected_with_remedy() {
     let index = Index::default();
     (0..5000).for_each(|number| add_web_service(&index, "shop", &format!("service-{number}")));
-    let conditions = reconcile(&index, "{mesh: {}}").conditions;
+    let conditions = reconcile(&index, "{capture: HostsFile, mesh: {}}").conditions;
     assert_condition(
         Some(&conditions.accepted),
         ConditionStatus::False,
@@ -321,7 +321,7 @@ fn removed_mesh_stays_while_pods_run() {
     add_web_service(&index, "shop", "later");
     let plan = reconcile(&index, "{}");
     assert_eq!(service_names(&plan), ["shop/later"]);
-    assert_eq!(directory(&plan).access, Default::default());
+    assert_eq!(json!(directory(&plan).access), json!({"mode": "Permissive"}));
     assert_condition(
         plan.conditions.mutual_tls.as_ref(),
         ConditionStatus::False,
@@ -351,7 +351,7 @@ fn deleted_policy_keeps_rules_in_combination() {
         index.policies.set(key("mesh"), None);
         add_web_service(&index, "shop", "later");
         let plan = reconcile_with(&index, name, Some(&applied));
-        assert_eq!(directory(&plan).access.mode, MeshMode::Strict, "{name}");
+        assert_eq!(directory(&plan).access.mode(), MeshMode::Strict, "{name}");
         assert_eq!(service_names(&plan), ["shop/later"], "{name}");
     }
 }
@@ -424,7 +424,7 @@ fn hosts_file_clash_is_named_but_stays_ready() {
         ("Permissive", ConditionStatus::False, "Permissive"),
         ("Strict", ConditionStatus::Unknown, "HostsFile"),
     ] {
-        reconcile(&index, &format!("{{mesh: {{mode: {mode}}}}}"));
+        reconcile(&index, &format!("{{capture: HostsFile, mesh: {{mode: {mode}}}}}"));
         record_report(&index, "mesh", Some(json!({"mode": mode})));
         let conditions = reconcile_with(&index, "mesh", None).conditions;
         assert_condition(conditions.mutual_tls.as_ref(), status, reason, "cart:8080 (PortInUse) in web");
@@ -587,7 +587,7 @@ fn mutual_tls_names_service_with_unmeshed_pods() {
         update.as_ref(),
         ConditionStatus::False,
         "PodsNotMeshed",
-        "shop/own. Mesh them, with `combine",
+        "shop/own. Mesh them, or use mesh.exclude",
     );
     let update =
         reconcile(&index, "{capture: Redirect, mesh: {mode: Strict, exclude: [own]}}").conditions.mutual_tls;

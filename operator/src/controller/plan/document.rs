@@ -1,6 +1,6 @@
 //! Serializes a configuration for its ConfigMap, and shortens the mesh's directory if it does not fit.
 
-use crds::{config::SidecarConfig, mesh::MeshCapture, policy::CaptureMode};
+use crds::{config::SidecarConfig, mesh::MeshCapture};
 use operator_injection::{
     index::{Index, ObjectKey},
     inject::mesh::PodMesh,
@@ -14,13 +14,13 @@ pub(super) const MAX_CONFIG_BYTES: usize = 900 * 1024;
 /// That happens only with `Redirect`, whose sidecars look up the rest.
 pub(super) fn serialize_to_fit(
     config: &mut SidecarConfig,
-    capture: CaptureMode,
+    redirects: bool,
 ) -> Result<(String, usize), serde_yaml::Error> {
     let mut omitted = 0;
     loop {
         let text = serde_yaml::to_string(config)?;
         let size = text.len();
-        let should_shorten = size > MAX_CONFIG_BYTES && capture == CaptureMode::Redirect;
+        let should_shorten = size > MAX_CONFIG_BYTES && redirects;
         let Some(mesh) = config.mesh.as_mut().filter(|mesh| should_shorten && !mesh.services.is_empty())
         else {
             return Ok((text, omitted));

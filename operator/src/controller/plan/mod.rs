@@ -169,7 +169,7 @@ fn plan_parsed_policy(
         trust_domain: context.identity.trust_domain.clone(),
         relay: context.identity.relay_url.as_ref().and_then(|url| url.parse().ok()),
     });
-    let (text, omitted) = match serialize_to_fit(&mut resolution.config, policy.spec.capture) {
+    let (text, omitted) = match serialize_to_fit(&mut resolution.config, policy.spec.redirects()) {
         Ok(serialized) => serialized,
         Err(error) => {
             let message = format!("failed to serialize the configuration: {error}");

@@ -29,11 +29,7 @@ async fn apply_warns_about_access_rules() -> Result<()> {
     cluster_policy["kind"] = json!("ClusterSidecarPolicy");
     cluster_policy["spec"]["namespaceSelector"] =
         json!({"matchLabels": {"kubernetes.io/metadata.name": ns.name}});
-    let expected = [
-        "default: Deny denies nothing in Permissive mode",
-        "or write two rules to admit both",
-        "80 is the port of Service srv; write 8080",
-    ];
+    let expected = ["or write two rules to admit both", "80 is the port of Service srv; write 8080"];
     for policy in [policy, cluster_policy] {
         eventually(WAIT_TIMEOUT, "kubectl prints the warnings", async || {
             let output = ns.kubectl(&["apply", "--dry-run=server", "-f", "-"], &policy.to_string()).await?;

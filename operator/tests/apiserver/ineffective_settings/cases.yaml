@@ -82,14 +82,14 @@ both:
   spec:
   - ['', {mesh: {}, kv: {}}]
   - [kv files awsCredentials, {mesh: {}, kv: null, files: null, awsCredentials: null}]
-  - ['mesh.mode mesh.allow[0].ports', {mesh: {allow: [{to: ['*'], from: [], ports: [80]}], open: [{ports: [80]}]}}]
-  - ['mesh.mode mesh.allow[0].requests', {mesh: {allow: [{to: [a], from: [], requests: [{method: GET}]}]}}]
-  - ['mesh.mode mesh.allow[0].requests[0].method', {mesh: {allow: [{to: [a], from: [./*], requests: [{method: CONNECT}]}]}}]
-  - ['mesh.mode mesh.allow[0].requests[0].method', {mesh: {allow: [{to: [a], from: [./*], requests: [{method: GET, grpcMethod: {service: a}}]}]}}]
-  - ['mesh.mode mesh.allow[0].requests[0].path.value', {mesh: {allow: [{to: [a], from: [./*], requests: [{path: {value: '/a?b'}}]}]}}]
-  - ['mesh.mode mesh.allow[0].requests[0].path.value', {mesh: {allow: [{to: [a], from: [./*], requests: [{path: {value: /a/*}}]}]}}]
-  - [mesh.mode, {mesh: {default: Deny}}]
-  - ['mesh.mode mesh.allow[1]', {mesh: {allow: [{to: [a], from: [./*]}, {to: [a], from: [b], ports: [80]}]}}]
+  - ['mesh.allow[0].ports', {mesh: {allow: [{to: ['*'], from: [], ports: [80]}], open: [{ports: [80]}]}}]
+  - ['mesh.allow[0].requests', {mesh: {allow: [{to: [a], from: [], requests: [{method: GET}]}]}}]
+  - ['mesh.allow[0].requests[0].method', {mesh: {allow: [{to: [a], from: [./*], requests: [{method: CONNECT}]}]}}]
+  - ['mesh.allow[0].requests[0].method', {mesh: {allow: [{to: [a], from: [./*], requests: [{method: GET, grpcMethod: {service: a}}]}]}}]
+  - ['mesh.allow[0].requests[0].path.value', {mesh: {allow: [{to: [a], from: [./*], requests: [{path: {value: '/a?b'}}]}]}}]
+  - ['mesh.allow[0].requests[0].path.value', {mesh: {allow: [{to: [a], from: [./*], requests: [{path: {value: /a/*}}]}]}}]
+  - ['', {mesh: {mode: Permissive, default: Deny}}]
+  - ['mesh.allow[1]', {mesh: {allow: [{to: [a], from: [./*]}, {to: [a], from: [b], ports: [80]}]}}]
 
 file:
   http:
@@ -111,8 +111,7 @@ file:
   - [basic.alwaysAllowed jwt.jwks.refresh, {basic: {file: /a, alwaysAllowed: true}, jwt: {issuer: a, jwks: {file: /a, refresh: 1m}}}]
   - [oidc.refresh oidc.cookieDomain oidc.tls.caFile, {oidc: {<<: *oidc, refresh: 200h, cookieDomain: a.test, redirectUrl: 'https://ba.test/', tls: *insecure}}]
   - [oidc.cookieDomain oidc.oauth2Proxy.passwordGroups, {oidc: {<<: *oidc, cookieDomain: a.test, oauth2Proxy: {passwordGroups: [a], cookies: {domains: [b.test]}}}}]
-  - [oidc.oauth2Proxy.provider.membership.teams, {oidc: {<<: *oidc, oauth2Proxy: {provider: {membership: {teams: [a]}}}}}]
-  - [oidc.oauth2Proxy.provider.membership.groups, {oidc: {<<: *oidc, oauth2Proxy: {provider: {kind: Google, membership: {groups: [a]}}}}}]
+  - [oidc.oauth2Proxy.provider.adminEmail, {oidc: {<<: *oidc, oauth2Proxy: {provider: {kind: Google, adminEmail: a@b.test}}}}]
   tcp:
   - [backendTls.caFile health.tls.caFile, {backendTls: *insecure, health: {tls: *insecure}}]
   - [balance, {address: 'unix:/a', port: null, balance: SourceHash}]
@@ -145,10 +144,10 @@ policy:
   - - files.startTimeout files.items[0].reload.method
     - injection: {startupProbe: {failureThreshold: 10}}
       files: {mountPath: /a, items: [{path: a, configMap: {name: a, key: a}, reload: {signal: HUP, process: a, method: PUT}}]}
-  - [mesh.skipPorts mesh.skipNetworks, {mesh: {skipPorts: [25], skipNetworks: [10.0.0.0/8]}}]
-  - ['mesh.mode mesh.allow[0].networks', {mesh: {allow: [{to: [a], networks: [10.0.0.0/8]}]}}]
-  - ['mesh.mode mesh.allow[0].ports', {capture: Redirect, mesh: {skipPorts: [25], allow: [{to: [a], networks: [10.0.0.0/8], ports: [25]}]}}]
-  - [capture, {mesh: {mode: Strict, default: Deny}}]
+  - [mesh.skipPorts mesh.skipNetworks, {capture: HostsFile, mesh: {skipPorts: [25], skipNetworks: [10.0.0.0/8]}}]
+  - ['mesh.allow[0].networks', {capture: HostsFile, mesh: {mode: Permissive, allow: [{to: [a], networks: [10.0.0.0/8]}]}}]
+  - ['mesh.allow[0].ports', {capture: Redirect, mesh: {skipPorts: [25], allow: [{to: [a], networks: [10.0.0.0/8], ports: [25]}]}}]
+  - [capture, {capture: HostsFile, mesh: {mode: Strict, default: Deny}}]
   - ['', {capture: Redirect, mesh: {mode: Strict, default: Deny, allow: [{to: [a], from: [b]}, {to: [a], networks: [10.0.0.0/8]}]}}]
   - ['mesh.allow[0]', {capture: Redirect, mesh: {mode: Strict, allow: [{to: [a], from: [b], networks: [10.0.0.0/8]}]}}]
   - ['mesh.allow[0].networks', {capture: Redirect, mesh: {mode: Strict, allow: [{to: [a], networks: [0.0.0.0/0]}]}}]

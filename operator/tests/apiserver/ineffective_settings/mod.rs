@@ -177,7 +177,15 @@ async fn status_and_live_check_report_warnings() -> Result<()> {
     let policies = Api::namespaced(client, &namespace);
     let cases = load_cases(&["both", "policy"])?;
     let named = || cases.iter().enumerate().map(|(index, case)| (format!("case-{index}"), case));
-    let manifests: Vec<String> = named().map(|(name, case)| policy(&name, &case.spec)).collect();
+    let to_manifest = |(name, case): (String, &Case)| {
+        let mut spec = case.spec.clone();
+        // Meshes that select the same pods are merged.
+        if spec["mesh"].is_object() {
+            spec["podSelector"] = json!({"matchLabels": {"app": name}});
+        }
+        policy(&name, &spec)
+    };
+    let manifests: Vec<String> = named().map(to_manifest).collect();
     cluster
         .kubectl(&["-n", &namespace, "create", "-f", "-"], &manifests.join("\n"))
         .await?

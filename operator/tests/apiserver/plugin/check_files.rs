@@ -157,8 +157,8 @@ fn mesh_is_checked_for_pods_that_would_get_it() -> Result<()> {
     let release = |pinned: &str| {
         deployment(&format!("{OPT_IN}, sidecar.io/policy: {pinned}"))
             + &service("web", "port: 8080").replace("{selector", "{type: LoadBalancer, selector")
-            + &policy("v1", "capture: Redirect, kv: {}, mesh: {}")
-            + &policy("v2", "capture: Redirect, kv: {}, mesh: {mode: Strict}")
+            + &policy("v1", "podSelector: {matchLabels: {pinned: only}}, kv: {}, mesh: {}")
+            + &policy("v2", "podSelector: {matchLabels: {pinned: only}}, kv: {}, mesh: {mode: Strict}")
     };
     assert_findings(&[
         (release("v1"), String::new(), vec![("ok", "v2 is valid")]),

@@ -25,7 +25,7 @@ async fn setup() -> Result<Workstation> {
         pod(&json!({"name": name, "labels": {"app": name}, "annotations": annotations}))
     };
     workstation.create(&[
-        policy(&json!({"mesh": {}})),
+        policy(&json!({"capture": "HostsFile", "mesh": {}})),
         meshed("web", "HostsFile", clash),
         meshed("vault", "Transparent", ""),
         pod(&json!({"name": "cart", "labels": {"app": "cart"}})),
@@ -79,9 +79,9 @@ async fn proposed_change_names_affected_pods() -> Result<()> {
         "NetworkPolicy lock blocks",
     ];
     for (spec, expected) in [
-        (json!({"mesh": strict}), &strict_findings[..]),
+        (json!({"capture": "HostsFile", "mesh": strict}), &strict_findings[..]),
         (json!({}), &["note", "mesh is removed: pod"]),
-        (json!({"mesh": {}}), &["is valid"]),
+        (json!({"capture": "HostsFile", "mesh": {}}), &["is valid"]),
     ] {
         fs::write(workstation.path("policy.json"), policy(&spec).to_string())?;
         assert_prints(&workstation, "sidecar check -n $NS -f policy.json", expected)?;
@@ -147,15 +147,14 @@ async fn proposed_cluster_policy_names_missing_accounts() -> Result<()> {
 }
 
 #[tokio::test]
-async fn proposed_policy_names_pods_that_leave_mesh() -> Result<()> {
+async fn proposed_policy_takes_no_pod_out_of_mesh() -> Result<()> {
     let workstation = setup().await?;
     for priority in [0, 1] {
         let mut store = policy(&json!({"priority": priority, "kv": {}}));
         store["metadata"]["name"] = json!("store");
         fs::write(workstation.path("policy.json"), store.to_string())?;
         let output = workstation.kubectl("sidecar check -n $NS -f policy.json")?;
-        let leaves = output.stdout.contains("the pod leaves the mesh of policy mesh");
-        ensure!(output.succeeded && leaves == (priority == 1), "{output:?}");
+        ensure!(output.succeeded && output.stdout.contains("store+mesh"), "{output:?}");
     }
     Ok(())
 }

@@ -166,7 +166,7 @@ impl MeshState {
     pub fn report(&self) -> MeshReport {
         let (period, edges) = self.edges.recent();
         MeshReport {
-            mode: self.access.read().mode,
+            mode: self.access.read().mode(),
             capture: self.options.capture,
             account: self.server.account().map(|account| account.to_string()),
             seconds: period.as_secs_f64(),
@@ -196,9 +196,9 @@ impl MeshState {
         problems
     }
 
-    /// Returns `true` if the pod rejects plaintext calls or sends none.
-    pub fn is_strict(&self) -> bool {
-        self.access.read().mode == MeshMode::Strict
+    /// Returns `true` if the pod's calls within the mesh fail for as long as it has no certificate.
+    pub fn needs_identity(&self) -> bool {
+        !self.access.read().allows_downgrade()
     }
 
     /// Returns the namespace and name of the pod's ServiceAccount, which are empty if they are unknown.
@@ -214,19 +214,19 @@ impl MeshState {
     pub(super) fn set_access(&self, access: MeshAccess) {
         if let Some(destinations) = &self.destinations {
             let (namespace, name) = self.account();
-            let open = (access.mode == MeshMode::Strict).then(|| access.open_ports(&namespace, &name));
+            let open = (access.mode() == MeshMode::Strict).then(|| access.open_ports(&namespace, &name));
             destinations.restrict_forwarded_ports(open.as_deref());
         }
         if *self.access.read() != access {
             self.server.set_rules(&access);
-            self.client.configure(access.mode, self.directory().service_names());
-            tracing::info!(mode = ?access.mode, rules = access.allow.len(), "mesh access rules applied");
+            self.client.configure(&access, self.directory().service_names());
+            tracing::info!(mode = ?access.mode(), rules = access.allow.len(), "mesh access rules applied");
             *self.access.write() = access;
         }
     }
 
     pub(super) fn set_directory(&self, directory: Arc<Directory>) {
-        self.client.configure(self.access.read().mode, directory.service_names());
+        self.client.configure(&self.access.read(), directory.service_names());
         self.directory.send_replace(Some(directory));
     }
 

@@ -35,6 +35,7 @@ pub mod template_depth;
 pub mod template_environment;
 mod template_formats;
 mod template_yaml;
+mod unapplied_restrictions;
 mod unknown;
 mod validator;
 mod yaml;

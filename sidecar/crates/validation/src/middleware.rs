@@ -81,6 +81,7 @@ fn check_authentication(settings: &Authentication, listener: &HttpListener, scop
         scope.list_item("public", index).report(message, "set a path or a method");
     }
     check_basic_oidc_and_external_auth(settings, scope);
+    super::unapplied_restrictions::check(settings, scope);
 }
 
 /// Validates the `basic`, `oidc` and `external` authentication methods, and their conflicts with other

@@ -87,7 +87,7 @@ impl Validator {
             empty_blocked_parts(&mut value, &findings.unknown_fields);
             findings.problems = schema_check::SchemaFindings::check(schema, text, &value).problems;
         }
-        let Ok(config) = SidecarConfig::deserialize(&value) else {
+        let Ok(mut config) = SidecarConfig::deserialize(&value) else {
             return Err(diagnose::diagnose_undecodable(schema, text, &value, admin));
         };
         let mut problems = rules::check_listeners(&ListenerSet::from(&config), admin);
@@ -95,8 +95,11 @@ impl Validator {
         problems.extend(rules::check_identity_issuer_uses_https(&value));
         problems.extend(config.aws_credentials.iter().filter_map(rules::check_aws_credentials));
         problems.extend(config.mesh.iter().flat_map(mesh::check_mesh));
-        // A policy's status warns about these instead, so that they cannot delay a revocation.
-        if let Some(mesh) = config.mesh.as_ref().filter(|_| config.policy.is_none()) {
+        if let Some(mesh) = config.mesh.as_mut().filter(|_| config.policy.is_none()) {
+            if mesh.access.has_rules() {
+                mesh.access.written_mode.get_or_insert(crds::config::MeshMode::Strict);
+            }
+            // A policy's status warns about these instead, so that they cannot delay a revocation.
             problems.extend(mesh::check_requests(&mesh.access));
         }
         problems.extend(config.files.iter().flat_map(file_items::check_files));

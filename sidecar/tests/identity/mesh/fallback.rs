@@ -34,6 +34,23 @@ fn permissive_falls_back_and_reports_reason() {
 }
 
 #[test]
+fn default_mode_sends_plaintext_only_where_no_sidecar_answers() {
+    let mesh = TestMesh::new();
+    let (services, _ports) = start_pods_without_tunnel(&mesh);
+    let _client = mesh.start_client(&json!({}), &services.each_ref());
+    assert_eq!(services.each_ref().map(|service| post(&mut connect(service.address)).0), [200, 200, 503]);
+}
+
+#[test]
+fn rules_without_mode_are_enforced() {
+    let mesh = TestMesh::new();
+    let service = TestService::new("cart", &[start_server(pod_ip(1), serve_client_id)]);
+    let _server = mesh.start_pod("shop/cart", pod_ip(1), &mesh_config(&json!({"default": "Deny"}), &[]), &[]);
+    let _client = mesh.start_client(&json!({}), &[&service]);
+    assert_eq!(post(&mut connect(service.address)).0, 403);
+}
+
+#[test]
 fn strict_never_falls_back() {
     let mesh = TestMesh::new();
     let (services, _ports) = start_pods_without_tunnel(&mesh);

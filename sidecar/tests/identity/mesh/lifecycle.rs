@@ -23,19 +23,22 @@ fn start_termination(sidecar: &Sidecar) {
 }
 
 #[test]
-fn only_strict_pod_keeps_waiting_for_identity() {
+fn only_permissive_pod_starts_without_identity() {
     let mesh = TestMesh::new();
-    let [strict, permissive] = [(strict(), 1), (permissive(), 2)].map(|(access, pod)| {
-        let sidecar =
-            mesh.spawn_pod(None, MeshCapture::HostsFile, pod_ip(pod), &mesh_config(&access, &[]), &[]);
-        wait_for_startup_reason(&sidecar, "identity");
-        sidecar
-    });
+    let [strict, permissive, default] =
+        [(strict(), 1), (permissive(), 2), (json!({}), 3)].map(|(access, pod)| {
+            let sidecar =
+                mesh.spawn_pod(None, MeshCapture::HostsFile, pod_ip(pod), &mesh_config(&access, &[]), &[]);
+            wait_for_startup_reason(&sidecar, "identity");
+            sidecar
+        });
     thread::sleep(Duration::from_secs(30));
     permissive.wait_ready();
-    wait_for_startup_reason(&strict, "identity");
-    mesh.write_identity(&strict.config_path().with_file_name("identity"), "shop/cart");
-    strict.wait_ready();
+    for waiting in [strict, default] {
+        wait_for_startup_reason(&waiting, "identity");
+        mesh.write_identity(&waiting.config_path().with_file_name("identity"), "shop/cart");
+        waiting.wait_ready();
+    }
 }
 
 #[test]

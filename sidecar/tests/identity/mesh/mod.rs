@@ -35,7 +35,7 @@ const WEB_ID: &str = "spiffe://cluster.local/ns/shop/sa/web";
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nsidecar-client-id: forged\r\nContent-Length: 0\r\n\r\n";
 
 fn permissive() -> Value {
-    json!({})
+    json!({"mode": "Permissive"})
 }
 
 fn strict() -> Value {

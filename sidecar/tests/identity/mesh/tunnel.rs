@@ -25,7 +25,10 @@ fn web_identity(mesh: &TestMesh) -> WorkloadIdentity {
 async fn open_opaque(mesh: &TestMesh, address: SocketAddr, pod_uid: &str) -> io::Result<Socket> {
     let client = TunnelClient::new(web_identity(mesh), mesh.tunnel_port, Arc::default(), Arc::default());
     let service: Arc<str> = "shop/cart".into();
-    client.configure(MeshMode::Strict, [Arc::clone(&service)].into());
+    client.configure(
+        &crds::config::MeshAccess { written_mode: Some(MeshMode::Strict), ..Default::default() },
+        [Arc::clone(&service)].into(),
+    );
     let target = TunnelTarget { service, address, pod_uid: Some(pod_uid.into()), is_cluster_ip: false };
     TunnelPeer::new(Arc::new(client), target).connect_for_relay(false, STEP_TIMEOUT).await
 }

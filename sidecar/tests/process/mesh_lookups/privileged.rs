@@ -128,6 +128,26 @@ fn tunnels_by_any_address_to_announced_account() {
 }
 
 #[test]
+fn only_written_permissive_mode_downgrades_calls_to_meshed_pod() {
+    let Some(Fixture { network, operator, .. }) = &Fixture::start() else { return };
+    // This server serves plaintext, and its tunnel port drops packets.
+    let (server, _server_sidecar) = network.add_meshed_pod(4, "pay/db", &json!({"mesh": {}}), &[]);
+    listen(&server, "0.0.0.0:80");
+    filter_inbound(&server, "tcp dport 15472 drop");
+    let record =
+        json!({"uid": "a", "namespace": "pay", "account": "db", "ips": server.ips(), "samePort": false});
+    operator.answer(json!({"address": "10.0.0.4"}), json!({"pod": record}));
+    for (index, mesh, is_served) in [(5, json!({"mode": "Permissive"}), true), (6, json!({}), false)] {
+        let listener = json!({
+            "name": "db", "port": 7000, "backends": [{"addresses": ["10.0.0.4:80"]}], "timeouts": {"connect": "1s"},
+        });
+        let config = json!({"identity": {"issuer": URL}, "mesh": mesh, "tcp": [listener]});
+        let (client, _sidecar) = network.add_meshed_pod(index, "shop/web", &config, &[]);
+        assert_eq!(call(&client, "127.0.0.1:7000") == Served, is_served, "{mesh}");
+    }
+}
+
+#[test]
 fn local_traffic_policy_applies_only_to_cluster_ip() {
     let Some(Fixture { network, operator, .. }) = &Fixture::start() else { return };
     announce_service(operator);

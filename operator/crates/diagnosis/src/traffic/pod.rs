@@ -170,7 +170,7 @@ impl SurveyedPod {
     }
 
     pub fn is_strict(&self) -> bool {
-        self.access().is_some_and(|access| access.mode == MeshMode::Strict)
+        self.access().is_some_and(|access| access.mode() == MeshMode::Strict)
     }
 
     /// Returns the rules that name the pod's account in `to`.

@@ -69,7 +69,7 @@ impl ObservedCall<'_> {
     /// Returns `true` if Permissive callees, whose reports are missing, count every call as denied.
     pub(super) fn has_unreported_denials(&self) -> bool {
         let is_permissive = |pod: &&SurveyedPod| {
-            pod.report.is_none() && pod.access().is_some_and(|access| access.mode == MeshMode::Permissive)
+            pod.report.is_none() && pod.access().is_some_and(|access| access.mode() == MeshMode::Permissive)
         };
         self.identity.is_some()
             && self.callees.iter().all(is_permissive)

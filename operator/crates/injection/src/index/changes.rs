@@ -28,7 +28,12 @@ impl Index {
         }
         let enforcement = |info: &PolicyInfo| {
             let spec = &info.policy.as_ref().ok()?.spec;
-            Some((spec.capture, spec.mesh.as_ref().map(|mesh| mesh.access.mode)))
+            Some((
+                spec.capture,
+                spec.mesh
+                    .as_ref()
+                    .map(|mesh| (mesh.access.mode(), mesh.access.written_mode, mesh.access.default)),
+            ))
         };
         let mut policies = changes.iter().filter_map(|change| change.after.as_ref()?.policy_or_placeholder());
         if policies.any(|policy| policy.spec.mesh.is_some()) {

@@ -47,6 +47,8 @@ impl UnparsablePolicy {
         spec.priority = self.parse_field("priority").unwrap_or_default();
         spec.combine = self.parse_field("combine").unwrap_or_default();
         spec.mesh = self.parse_field("mesh");
+        // A mesh that cannot be read still applies to every pod that it selects, so those are rejected.
+        spec.combine |= spec.mesh.is_none() && self.spec.get("mesh").is_some_and(|mesh| !mesh.is_null());
         let mut policy = SidecarPolicy::new(name, spec);
         policy.metadata = ObjectMeta { name: Some(name.to_owned()), ..self.metadata.clone() };
         Some(Arc::new(select::mark_unreadable(policy)))

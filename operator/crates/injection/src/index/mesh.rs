@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Index, ObjectKey, OwnedKind, PolicyInfo, owned::stored_config};
 use crate::inject::{
-    mesh::{PodMesh, merge_meshes},
+    mesh::{PodMesh, Strictness, merge_meshes},
     select::is_unreadable,
 };
 
@@ -39,7 +39,9 @@ pub struct MeshSelection {
 struct MeshSource {
     policy: String,
     hash: String,
-    mode: MeshMode,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<MeshMode>,
+    implied_mode: MeshMode,
     default: MeshDefault,
     allow_rules: usize,
     open_rules: usize,
@@ -61,7 +63,8 @@ impl MeshSelection {
         let to_block = |source: MeshSource| {
             let access = MeshAccess {
                 default: source.default,
-                mode: source.mode,
+                written_mode: source.mode,
+                implied_mode: source.implied_mode,
                 allow: allow.by_ref().take(source.allow_rules).collect(),
                 open: open.by_ref().take(source.open_rules).collect(),
             };
@@ -148,7 +151,7 @@ impl EffectiveMesh {
             };
             let access = &mut block.spec.access;
             access.clone_from(&previous.spec.access);
-            if active.mode == MeshMode::Strict {
+            if active.mode() == MeshMode::Strict {
                 access.open.clear();
                 access.allow.iter_mut().for_each(|rule| rule.networks.clear());
             }
@@ -178,7 +181,8 @@ impl EffectiveMesh {
         let desired = &block.spec.access;
         let previous = applied.iter().find(|previous| previous.policy == policy);
         let mut kept = previous.map(|previous| previous.spec.access.clone()).unwrap_or_default();
-        kept.mode = desired.mode;
+        kept.written_mode = desired.written_mode;
+        kept.implied_mode = desired.implied_mode;
         kept.default = desired.default;
         kept.open.retain(|rule| desired.open.contains(rule));
         kept.allow.retain(|rule| {
@@ -196,13 +200,15 @@ impl EffectiveMesh {
     }
 
     pub fn selection(&self) -> MeshSelection {
+        let strictest = self.blocks.iter().map(|block| Strictness::of(&block.spec)).max();
         let to_source = |MeshBlock { policy, spec, .. }: &MeshBlock| MeshSource {
             policy: policy.clone(),
             hash: configuration_hash(&to_json(spec)),
-            mode: spec.access.mode,
+            mode: spec.access.written_mode,
+            implied_mode: spec.access.implied_mode,
             default: spec.access.default,
             allow_rules: spec.access.allow.len(),
-            open_rules: if spec.access.mode == self.spec.access.mode { spec.access.open.len() } else { 0 },
+            open_rules: if Some(Strictness::of(spec)) == strictest { spec.access.open.len() } else { 0 },
             namespaces: spec.namespaces.clone(),
             exclude: spec.exclude.clone(),
             skip_ports: spec.skip_ports.clone(),
@@ -281,13 +287,14 @@ impl Index {
             return blocks;
         }
         // Nothing but the configuration keeps the ports of these pods closed.
-        if recorded.iter().any(|block| block.spec.access.mode == MeshMode::Strict)
+        if recorded.iter().any(|block| block.spec.access.mode() == MeshMode::Strict)
             && captures().any(|capture| capture == MeshCapture::Transparent)
         {
             return recorded;
         }
         for block in &mut recorded {
-            block.spec.access = MeshAccess::default();
+            block.spec.access =
+                MeshAccess { written_mode: Some(MeshMode::Permissive), ..MeshAccess::default() };
             block.state = MeshState::Removed;
         }
         recorded

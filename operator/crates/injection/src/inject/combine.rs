@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, iter, sync::Arc};
 use crds::{
     listener::ListenerView,
     names::{self, MESH_REDIRECT_PORT, MESH_TUNNEL_PORT},
-    policy::{BackendReference, SidecarPolicy, SidecarPolicySpec},
+    policy::{BackendReference, CaptureMode, SidecarPolicy, SidecarPolicySpec},
     units::ListenAddress,
 };
 use kube::ResourceExt;
@@ -14,7 +14,8 @@ use super::{
     cache,
     combine_settings::{KV_SETTING, PolicyConflict, SettingsMerger},
     kv_group,
-    mesh::{extra_plaintext_fields, merge_meshes},
+    mesh::{Strictness, extra_plaintext_fields, merge_meshes},
+    select::adds_only_mesh,
 };
 
 /// Several policies merged into one. Its name lists all of them.
@@ -37,7 +38,7 @@ pub(crate) fn combine(main: &SidecarPolicy, additions: &[Arc<SidecarPolicy>]) ->
     let mut setting_owners = BTreeMap::new();
     let all: Vec<&SidecarPolicy> = iter::once(main).chain(additions.iter().map(Arc::as_ref)).collect();
     let has_mesh = all.iter().any(|policy| policy.spec.mesh.is_some());
-    for addition in additions {
+    for addition in additions.iter().filter(|addition| !adds_only_mesh(addition)) {
         SettingsMerger { addition, has_mesh, owners: &mut setting_owners, conflicts: &mut conflicts }
             .merge_into(&mut policy.spec);
         if setting_owners.get(KV_SETTING) == Some(&addition.name_any()) {
@@ -46,6 +47,7 @@ pub(crate) fn combine(main: &SidecarPolicy, additions: &[Arc<SidecarPolicy>]) ->
         added.insert(addition.name_any(), merge_listeners(&mut policy.spec, addition, &mut conflicts));
         conflicts.extend(find_renamed_cache_groups(main, addition));
     }
+    policy.spec.capture = merge_captures(&all);
     merge_mesh(&mut policy.spec, &all, &mut conflicts);
     let added_names = additions.iter().map(|addition| addition.name_any());
     policy.metadata.name = Some(names::combined_policy_name(&main.name_any(), added_names));
@@ -67,6 +69,18 @@ fn find_renamed_cache_groups(main: &SidecarPolicy, addition: &SidecarPolicy) -> 
     conflicts.collect()
 }
 
+/// Returns the capture that gives each policy at least what it would have alone.
+fn merge_captures(policies: &[&SidecarPolicy]) -> Option<CaptureMode> {
+    let mut specs = policies.iter().map(|policy| &policy.spec);
+    if specs.clone().any(|spec| spec.capture == Some(CaptureMode::Redirect)) {
+        return Some(CaptureMode::Redirect);
+    }
+    if specs.clone().any(SidecarPolicySpec::redirects) {
+        return None;
+    }
+    specs.find_map(|spec| spec.capture)
+}
+
 /// Merges the meshes of `policies` into `spec`.
 fn merge_mesh(
     spec: &mut SidecarPolicySpec,
@@ -75,11 +89,11 @@ fn merge_mesh(
 ) {
     let blocks = policies.iter().filter_map(|policy| Some((policy, policy.spec.mesh.as_ref()?)));
     let merged = merge_meshes(blocks.clone().map(|(_, mesh)| mesh));
-    let Some((strictest, _)) = blocks.clone().find(|(_, mesh)| mesh.access.mode == merged.access.mode) else {
+    let Some((strictest, firmest)) = blocks.clone().rev().max_by_key(|(_, mesh)| Strictness::of(mesh)) else {
         return;
     };
     for (policy, mesh) in blocks {
-        if mesh.access.mode != merged.access.mode {
+        if Strictness::of(mesh) < Strictness::of(firmest) {
             conflicts.extend(extra_plaintext_fields(mesh, &merged).into_iter().map(|field| PolicyConflict {
                 policy: policy.name_any(),
                 setting: field.to_owned(),

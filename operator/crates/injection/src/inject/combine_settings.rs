@@ -1,11 +1,9 @@
-//! Merges the settings of an added policy other than its listeners and its mesh. The first policy that sets a
-//! value provides it. Does no I/O.
+//! Merges the settings of an added policy other than its listeners, capture and mesh. The first policy that sets
+//! a value provides it. Does no I/O.
 
 use std::collections::BTreeMap;
 
-use crds::policy::{
-    CaptureMode, FileSpec, Injection, InjectionMode, KvSpec, Resources, SidecarPolicy, SidecarPolicySpec,
-};
+use crds::policy::{FileSpec, Injection, InjectionMode, KvSpec, Resources, SidecarPolicy, SidecarPolicySpec};
 use kube::ResourceExt;
 
 use super::resources::has_memory_for_store;
@@ -50,9 +48,6 @@ pub(super) struct SettingsMerger<'a> {
 impl SettingsMerger<'_> {
     pub(super) fn merge_into(mut self, spec: &mut SidecarPolicySpec) {
         let added = &self.addition.spec;
-        if added.capture == CaptureMode::Redirect {
-            spec.capture = CaptureMode::Redirect;
-        }
         self.merge_injection(spec);
         // Even equal `kv` blocks conflict, because each policy has its own store.
         let store_obstacle = added.kv.as_ref().and_then(|store| find_store_obstacle(store, added, spec));

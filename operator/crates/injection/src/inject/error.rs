@@ -164,15 +164,34 @@ pub enum InjectError {
     LimitRangeViolation { asked: String, allowed: String },
 
     #[error(
-        "policy {policy} sets mesh.mode: Strict and capture: Redirect, but the plaintext ports of this pod \
-         cannot be closed: {why}. Remove that cause, or give the pod another policy. Where NET_ADMIN is \
-         forbidden, install the node agent (Helm value nodeAgent.enabled)"
+        "the mesh of policy {policy} redirects the pod's connections, but {why}. Install the node agent (Helm value \
+         nodeAgent.enabled), allow NET_ADMIN, or set capture: HostsFile in each policy with a mesh, which encrypts \
+         only calls by name and rejects no plaintext"
     )]
     CaptureUnavailable { policy: String, why: String },
 
     #[error(
-        "policy {policy} sets mesh.mode: Strict, but container {container} runs with the sidecar's group, so \
-         its calls would not be encrypted: change runAsGroup"
+        "the mesh of policy {policy} selects the pod, which cannot join it: {why}. To run the pod without encryption \
+         and access rules, leave it out of the mesh's podSelector, or set mesh.mode: Permissive"
+    )]
+    CannotMesh { policy: String, why: String },
+
+    #[error(
+        "policy {policy} adds TLS to the calls to {name}, but this pod would send them in plaintext: {why}. {remedy}, \
+         or leave the pod out of the policy's podSelector"
+    )]
+    TlsBypassed { policy: String, name: String, why: String, remedy: &'static str },
+
+    #[error(
+        "listener {listener} of policy {policy} protects traffic that this pod would serve or send without it, as it \
+         gets policy {selected}: set `combine: true` in that listener's policy, and remove any other listener with the \
+         same name, port or Service, or narrow a podSelector"
+    )]
+    GuardLost { policy: String, listener: String, selected: String },
+
+    #[error(
+        "container {container} runs with the sidecar's group, so its calls would not be encrypted as policy {policy} \
+         says: change runAsGroup"
     )]
     ExemptContainer { policy: String, container: String },
 

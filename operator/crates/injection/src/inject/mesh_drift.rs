@@ -7,8 +7,8 @@ use crds::{captured::CapturedPort, mesh::MeshCapture, names::annotations, policy
 
 use super::{
     InjectSettings,
-    captured::{BypassedHostname, is_shared_port, names::mesh_service_ports},
-    mesh::{PodMesh, desired_capture, requires_redirect},
+    captured::{BypassedHostname, names::mesh_service_ports},
+    mesh::{PodMesh, desired_capture},
     services::ServiceInfoSource,
 };
 
@@ -16,7 +16,7 @@ use super::{
 pub struct MeshDrift {
     /// The record of a new pod with redirect rules, or `None` without a mesh.
     redirected: Option<PodMesh>,
-    /// Whether new pods get the hosts file, by request or because Redirect is unavailable.
+    /// Whether new pods get the hosts file.
     uses_hosts_file: bool,
     /// The short name and ports of each Service for the hosts file.
     services: Vec<(String, Vec<CapturedPort>)>,
@@ -29,13 +29,7 @@ impl MeshDrift {
         services: &dyn ServiceInfoSource,
         settings: &InjectSettings,
     ) -> Self {
-        let uses_hosts_file = match desired_capture(spec) {
-            Some(MeshCapture::HostsFile) => true,
-            Some(_) => {
-                !requires_redirect(spec) && !settings.node_agent && !services.allows_net_admin(namespace)
-            }
-            None => false,
-        };
+        let uses_hosts_file = desired_capture(spec) == Some(MeshCapture::HostsFile);
         let mesh = spec.mesh.as_ref();
         let redirected = mesh.map(|mesh| PodMesh::transparent(mesh, &services.networks()));
         let services = mesh
@@ -68,10 +62,7 @@ impl MeshDrift {
             bypassed.iter().filter_map(|host| host.name.split(':').next()).collect();
         self.services.iter().any(|(short_name, expected)| {
             if expected.iter().any(|port| names.contains(port.name.as_str())) {
-                expected.iter().any(|port| {
-                    !ports.contains(&(&port.name, port.port, port.transport))
-                        && !is_shared_port(annotations, port.port)
-                })
+                expected.iter().any(|port| !ports.contains(&(&port.name, port.port, port.transport)))
             } else {
                 !pod.truncated && !bypassed.contains(short_name.as_str())
             }

@@ -7,15 +7,16 @@ use crds::{
         ACCOUNT_ENV_VAR, MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, PORT_NAMES_ENV_VAR,
         SERVED_PORTS_ENV_VAR, STRICT_GENERATION_ENV_VAR, ServedPort,
     },
-    names::{MESH_REDIRECT_PORT, MESH_TUNNEL_PORT, annotations::REWRITE_PROBES},
+    names::{MESH_REDIRECT_PORT, MESH_TUNNEL_PORT, SIDECAR_CONTAINER, annotations::REWRITE_PROBES},
     policy::{SidecarPolicy, SidecarPolicySpec},
+    settings::MeshMode,
 };
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::{
     InjectError, InjectRequest, InjectSettings, captured, conflict,
-    mesh::{PodMesh, desired_capture, members, probes::ProbeRewrite, requires_redirect},
+    mesh::{PodMesh, desired_capture, members, probes::ProbeRewrite, requires_mesh},
     patch::{self, PatchOperation, field_ref_env},
     placement::SidecarPlacement,
     pod::{PodView, is_redirect_container, name, named_tcp_port},
@@ -39,8 +40,7 @@ pub(super) struct MeshPlan {
 }
 
 impl MeshPlan {
-    /// Plans for a pod that has no sidecar yet. Fails if the policy requires redirect rules and the pod
-    /// cannot have them.
+    /// Plans for a pod that has no sidecar yet. Fails if the pod cannot be meshed as the policy says.
     pub(super) fn for_new_pod(
         request: &InjectRequest<'_>,
         policy: &SidecarPolicy,
@@ -50,24 +50,17 @@ impl MeshPlan {
     ) -> Result<Self, InjectError> {
         let Some(desired) = desired_capture(&policy.spec) else { return Ok(Self::default()) };
         let pod = PodView::new(request.pod);
-        let redirect_problem = || {
-            let InjectRequest { namespace, services, .. } = *request;
-            let installer = captured::choose_installer(&pod, namespace, services, settings);
-            installer.err().filter(|_| desired.redirects())
-        };
-        let (capture, why) = match find_obstacle(&pod, placement) {
-            Some(why) => (None, Some(why)),
-            None => match redirect_problem() {
-                Some(why) => (Some(MeshCapture::HostsFile), Some(why)),
-                None => (Some(desired), None),
-            },
-        };
-        match why {
-            Some(why) if requires_redirect(&policy.spec) => {
-                Err(InjectError::CaptureUnavailable { policy: policy.name_any(), why })
+        if let Some(why) = find_obstacle(&pod, placement) {
+            if requires_mesh(&policy.spec) {
+                return Err(InjectError::CannotMesh { policy: policy.name_any(), why });
             }
-            why => Self::new(request, policy, user, PodMesh { capture, why, ..PodMesh::default() }),
+            return Self::new(request, policy, user, PodMesh { why: Some(why), ..PodMesh::default() });
         }
+        if desired.redirects() {
+            captured::choose_installer(&pod, request.namespace, request.services, settings)
+                .map_err(|why| InjectError::CaptureUnavailable { policy: policy.name_any(), why })?;
+        }
+        Self::new(request, policy, user, PodMesh { capture: Some(desired), ..PodMesh::default() })
     }
 
     /// Plans for a pod that already has its sidecar, and therefore keeps its capture.
@@ -97,22 +90,20 @@ impl MeshPlan {
         let open = mesh.access.open_ports(request.namespace, pod.service_account());
         plan.record = PodMesh::transparent(mesh, &request.services.networks());
         let keeps_probes = pod.annotation(REWRITE_PROBES).is_some_and(|value| value == "false");
+        let is_strict = mesh.access.mode() == MeshMode::Strict;
         let is_direct = |port: u16| {
-            let accepts_plaintext = !requires_redirect(&policy.spec) || open.contains(&port);
+            let accepts_plaintext = !is_strict || open.contains(&port);
             mesh.skip_ports.contains(&port) || keeps_probes && accepts_plaintext
         };
         plan.probes = ProbeRewrite::new(&pod, is_direct, request.uid);
         plan.cannot_keep_probes = keeps_probes && !plan.probes.patch.is_empty();
         plan.record.exempt = user.exempt_containers(&pod);
         plan.record.network_admins = network_admins(&pod);
-        if !requires_redirect(&policy.spec) {
-            // A patch cannot remove the variable from a copied pod, but every generation is greater than zero.
-            plan.strict_generation = pod.sidecar_env(STRICT_GENERATION_ENV_VAR).map(|_| 0);
-        } else if let Some(container) = plan.record.exempt.pop() {
-            return Err(InjectError::ExemptContainer { policy: policy.name_any(), container });
-        } else {
-            plan.strict_generation = policy.metadata.generation;
-        }
+        // A patch cannot remove the variable from a copied pod, but every generation is greater than zero.
+        plan.strict_generation = match is_strict {
+            true => policy.metadata.generation,
+            false => pod.sidecar_env(STRICT_GENERATION_ENV_VAR).map(|_| 0),
+        };
         Ok(plan)
     }
 
@@ -123,11 +114,7 @@ impl MeshPlan {
                 "probes are rewritten despite {REWRITE_PROBES}, as the mode is Strict: list their ports in mesh.open"
             ));
         }
-        let why = self.record.why.as_ref()?;
-        Some(match self.record.capture {
-            None => format!("the pod is not meshed: {why}"),
-            Some(_) => captured::redirect_fallback_warning(why),
-        })
+        self.record.why.as_ref().map(|why| format!("the pod is not meshed: {why}"))
     }
 
     /// Returns the variables for a new sidecar.
@@ -165,10 +152,17 @@ impl MeshPlan {
 /// operator, or another webhook may have added a container that rules out the mesh.
 pub(super) fn needs_new_injection(pod: &PodView<'_>, spec: &SidecarPolicySpec) -> bool {
     let lacks_rules = !pod.init_containers().iter().any(is_redirect_container);
-    let has_obstacle = || find_obstacle(pod, SidecarPlacement::Native).is_some();
+    let is_native = pod.init_containers().iter().any(|container| name(container) == SIDECAR_CONTAINER);
+    let has_obstacle = || !is_native || find_obstacle(pod, SidecarPlacement::Native).is_some();
     match injected_capture(pod) {
-        None => requires_redirect(spec) || pod.sidecar_env(MESH_ENV_VAR).is_some(),
-        Some(MeshCapture::HostsFile) => requires_redirect(spec) || has_obstacle(),
+        None => {
+            requires_mesh(spec)
+                || desired_capture(spec).is_some() && !has_obstacle()
+                || pod.sidecar_env(MESH_ENV_VAR).is_some()
+        }
+        Some(MeshCapture::HostsFile) => {
+            desired_capture(spec) == Some(MeshCapture::Transparent) || has_obstacle()
+        }
         Some(MeshCapture::Transparent) => spec.mesh.is_none() || lacks_rules || has_obstacle(),
     }
 }

@@ -17,6 +17,7 @@ mod conflict;
 mod credentials;
 mod error;
 mod files;
+mod guards;
 pub mod kv_group;
 pub(crate) mod limit_range;
 mod memory;
@@ -322,12 +323,18 @@ fn inject_opted_in_pod(
             return Err(InjectError::IncompleteInjection);
         }
         let policy = find_recorded_policy(policies, namespace, recorded)?;
-        if mesh_plan::needs_new_injection(pod, &policy.spec) {
-            // Start again, because a patch cannot change how the pod is meshed.
+        // A patch cannot change how the pod's traffic is captured.
+        let start_again = || {
             let stripped = uninject::without_sidecar(request.pod);
             let again = InjectRequest { pod: &stripped, ..*request };
             let decision = inject_at_stage(&again, policies, platform, settings, stage);
-            return Ok(pod_copy::rebase_patch_onto_original_pod(request.pod, &stripped, decision));
+            Ok(pod_copy::rebase_patch_onto_original_pod(request.pod, &stripped, decision))
+        };
+        if mesh_plan::needs_new_injection(pod, &policy.spec)
+            || select::lacks_mesh(policies, recorded, namespace, &pod.labels())
+            || guards::check(policies, &policy, namespace, &pod.labels(), &annotations).is_err()
+        {
+            return start_again();
         }
         conflict::check_config_volume(pod, &policy)?;
         conflict::check_kv_group_label(pod, &policy)?;
@@ -353,7 +360,10 @@ fn inject_opted_in_pod(
         }
         let mesh = MeshPlan::for_injected_pod(request, &policy, template.user)?;
         let traffic = plan_traffic(&policy, template.placement, mesh);
-        warnings.extend(traffic.exemption_warning(pod, &template));
+        if traffic.captured.check_tls(recorded).is_err() {
+            return start_again();
+        }
+        warnings.extend(traffic.check_exempt_containers(pod, &policy, &template)?);
         let decision =
             build_reinjection(pod, container, &policy, &annotations, &template, &traffic, warnings);
         let decision = start_order::restore(decision, request.pod, traffic.mesh.record.capture.is_some());
@@ -364,6 +374,7 @@ fn inject_opted_in_pod(
     }
     conflict::check_reserved_names(pod)?;
     let policy = select_policy(policies, namespace, &pod.labels(), &annotations)?;
+    guards::check(policies, &policy, namespace, &pod.labels(), &annotations)?;
     conflict::check_config_volume(pod, &policy)?;
     conflict::check_kv_group_label(pod, &policy)?;
     files::check_mounts(pod, &policy)?;
@@ -399,7 +410,8 @@ fn inject_opted_in_pod(
     warnings.extend(mesh.warning());
     let traffic = plan_traffic(&policy, template.placement, mesh);
     warnings.extend(traffic.captured.warnings.iter().cloned());
-    warnings.extend(traffic.exemption_warning(pod, &template));
+    traffic.captured.check_tls(&policy.name_any())?;
+    warnings.extend(traffic.check_exempt_containers(pod, &policy, &template)?);
     let decision = build_full_injection(pod, &policy, template, &profile, &traffic, warnings)?;
     Ok(requirements::record(s3::configure(decision, request.pod, &policy.spec), pod, &unmet))
 }
@@ -411,12 +423,21 @@ struct TrafficPlan {
 }
 
 impl TrafficPlan {
-    fn exemption_warning(&self, pod: &PodView<'_>, template: &SidecarTemplate) -> Option<String> {
-        let container =
-            self.captured.has_redirect_rules().then(|| template.user.exempt_containers(pod))?.pop()?;
-        Some(format!(
+    /// Rejects a container whose calls miss the redirect rules if they must be encrypted, and otherwise warns.
+    fn check_exempt_containers(
+        &self,
+        pod: &PodView<'_>,
+        policy: &SidecarPolicy,
+        template: &SidecarTemplate,
+    ) -> Result<Option<String>, InjectError> {
+        let exempt = self.captured.has_redirect_rules().then(|| template.user.exempt_containers(pod));
+        let Some(container) = exempt.unwrap_or_default().pop() else { return Ok(None) };
+        if mesh::requires_mesh(&policy.spec) || self.captured.redirects_for_tls {
+            return Err(InjectError::ExemptContainer { policy: policy.name_any(), container });
+        }
+        Ok(Some(format!(
             "container {container} has the sidecar's group, so its calls bypass the sidecar: change runAsGroup"
-        ))
+        )))
     }
 }
 

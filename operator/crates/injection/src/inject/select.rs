@@ -1,6 +1,6 @@
 //! Selects the policy for an opted-in pod, deterministically. A policy named by the pod wins. Otherwise
 //! matching policies are ordered by priority, then age, then name. Policies that set `combine` rank last and
-//! are merged into the winner. So is a policy that has only a mesh, into the one that it would hide.
+//! are merged into the winner. So is the mesh of every policy that selects the pod.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -58,7 +58,7 @@ pub fn choose_policy(
     let readable = || readable_policies(policies, namespace);
     if let Some(name) = annotations.get(annotations::POLICY) {
         return match find_readable_policy(policies, namespace, name) {
-            Some(policy) => merge_combining_policies(policy, Vec::new(), policies, namespace, labels),
+            Some(policy) => merge_combining_policies(policy, policies, namespace, labels),
             None => {
                 let mut existing: Vec<String> = readable().map(|policy| policy.name_any()).collect();
                 existing.sort();
@@ -71,8 +71,8 @@ pub fn choose_policy(
     });
     let mut ranked: Vec<&Arc<SidecarPolicy>> = selecting.collect();
     ranked.sort_by_cached_key(|policy| (policy.spec.combine, precedence_key(policy)));
-    if let Some((main, meshes)) = choose_main_policy(&ranked) {
-        return merge_combining_policies(&main, meshes, policies, namespace, labels);
+    if let Some(main) = choose_main_policy(&ranked) {
+        return merge_combining_policies(main, policies, namespace, labels);
     }
     let mut reasons: Vec<(String, String)> = readable()
         .filter_map(|policy| Some((policy.name_any(), mismatch_reason(&policy.spec.pod_selector, labels)?)))
@@ -81,22 +81,18 @@ pub fn choose_policy(
     PolicySelection::NoMatch { reasons }
 }
 
-/// Returns the main policy among the `ranked` ones, and the mesh-only policies that join it without `combine`.
-fn choose_main_policy(
-    ranked: &[&Arc<SidecarPolicy>],
-) -> Option<(Arc<SidecarPolicy>, Vec<Arc<SidecarPolicy>>)> {
+/// Returns the main policy among the `ranked` ones. One that has only a mesh does not hide the next.
+fn choose_main_policy<'a>(ranked: &[&'a Arc<SidecarPolicy>]) -> Option<&'a Arc<SidecarPolicy>> {
     let (&winner, others) = ranked.split_first()?;
-    let mut meshes = Vec::new();
-    if is_mesh_only(winner) {
-        for &other in others.iter().filter(|other| !other.spec.combine && can_join(winner, other)) {
-            if !is_mesh_only(other) {
-                meshes.push(Arc::clone(winner));
-                return Some((Arc::clone(other), meshes));
-            }
-            meshes.push(Arc::clone(other));
-        }
-    }
-    Some((Arc::clone(winner), meshes))
+    let hidden = others.iter().find(|other| {
+        is_mesh_only(winner) && !other.spec.combine && !is_mesh_only(other) && can_join(winner, other)
+    });
+    Some(hidden.copied().unwrap_or(winner))
+}
+
+/// Returns `true` if the pods that have another main policy get this one's `mesh` and `capture`, and nothing else.
+pub fn adds_only_mesh(policy: &SidecarPolicy) -> bool {
+    policy.spec.mesh.is_some() && !policy.spec.combine
 }
 
 /// Returns `true` if the policy configures nothing but `mesh` and `capture`.
@@ -111,8 +107,8 @@ pub fn is_mesh_only(policy: &SidecarPolicy) -> bool {
         && !is_unreadable(policy)
 }
 
-/// Returns `false` if `hidden` would take the pod out of the mesh, or if a higher priority makes `mesh` a
-/// deliberate exception from the mesh of `hidden`.
+/// Returns `false` if `hidden` rules out the mesh, or if a higher priority makes `mesh` a deliberate exception from
+/// the other settings of `hidden`.
 fn can_join(mesh: &SidecarPolicy, hidden: &SidecarPolicy) -> bool {
     let is_exception = hidden.spec.mesh.is_some()
         && is_cluster_scoped(mesh) == is_cluster_scoped(hidden)
@@ -199,18 +195,17 @@ fn find_readable_policy<'a>(
     })
 }
 
-/// Returns `true` if the policy sets `combine` and applies to the pod.
+/// Returns `true` if the policy applies to the pod whichever its main policy is.
 fn is_addition(policy: &SidecarPolicy, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
-    policy.spec.combine
+    (policy.spec.combine || policy.spec.mesh.is_some())
         && selector_matches(&policy.spec.pod_selector, labels)
         && is_visible(policy, namespace)
 }
 
-/// Merges `meshes` and all matching policies that set `combine` into `main`. Fails if this release cannot
+/// Merges all matching policies that set `combine` or have a mesh into `main`. Fails if this release cannot
 /// parse one of them.
 fn merge_combining_policies(
     main: &Arc<SidecarPolicy>,
-    meshes: Vec<Arc<SidecarPolicy>>,
     policies: &[Arc<SidecarPolicy>],
     namespace: &str,
     labels: &BTreeMap<String, String>,
@@ -222,15 +217,13 @@ fn merge_combining_policies(
     }
     let mut additions = matching_combining_policies(&main.name_any(), policies, namespace, labels);
     remove_excess_policies(&mut additions);
-    additions.extend(meshes);
     if additions.is_empty() {
         return PolicySelection::Selected(Arc::clone(main));
     }
-    additions.sort_by_cached_key(|policy| precedence_key(policy));
     PolicySelection::Selected(Arc::new(combine(main, &additions).policy))
 }
 
-/// Returns the policies that set `combine` and match the pod, in order of precedence.
+/// Returns the policies that are added to `main` in this pod, in order of precedence.
 fn matching_combining_policies(
     main: &str,
     policies: &[Arc<SidecarPolicy>],
@@ -263,8 +256,44 @@ fn excess_combining_policies(
 /// Removes and returns the policies beyond the limit. Those with a mesh stay, or adding a policy could take a
 /// pod out of its mesh.
 fn remove_excess_policies(additions: &mut Vec<Arc<SidecarPolicy>>) -> Vec<Arc<SidecarPolicy>> {
-    let limit = MAX_POLICIES_MERGED_INTO_MAIN.min(additions.len());
-    additions.extract_if(limit.., |policy| policy.spec.mesh.is_none()).collect()
+    let mut count = 0;
+    let is_excess = |policy: &mut Arc<SidecarPolicy>| {
+        count += usize::from(policy.spec.combine);
+        count > MAX_POLICIES_MERGED_INTO_MAIN && policy.spec.mesh.is_none()
+    };
+    additions.extract_if(.., is_excess).collect()
+}
+
+/// Returns `true` if a mesh selects the pod, but is not among the `recorded` policies that it was injected with.
+pub(super) fn lacks_mesh(
+    policies: &[Arc<SidecarPolicy>],
+    recorded: &str,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+) -> bool {
+    policies.iter().any(|policy| {
+        policy.spec.mesh.is_some()
+            && is_addition(policy, namespace, labels)
+            && !names::is_part_of_combined_policy(&policy.name_any(), recorded)
+    })
+}
+
+/// Returns the policies that select the pod, and that no user has set aside for it with a pin, a priority or a
+/// namespaced policy. `selected` may lack some of their settings nonetheless.
+pub(super) fn intended_policies<'a>(
+    policies: &'a [Arc<SidecarPolicy>],
+    selected: &SidecarPolicy,
+    namespace: &'a str,
+    labels: &'a BTreeMap<String, String>,
+    annotations: &BTreeMap<String, String>,
+) -> impl Iterator<Item = &'a Arc<SidecarPolicy>> + use<'a> {
+    let rank = |policy: &SidecarPolicy| (is_cluster_scoped(policy), policy.spec.priority);
+    let tie = (!annotations.contains_key(annotations::POLICY)).then(|| rank(selected));
+    policies.iter().filter(move |policy| {
+        (policy.spec.combine || tie == Some(rank(policy)))
+            && selector_matches(&policy.spec.pod_selector, labels)
+            && is_visible(policy, namespace)
+    })
 }
 
 /// Looks up the policy name recorded on an injected pod. If the name lists several policies, merges them.
@@ -335,7 +364,7 @@ pub(super) fn policy_for_config_map(
         return Some(name);
     }
     let mut additions: Vec<_> = readable_policies(policies, namespace)
-        .filter(|policy| policy.spec.combine || is_mesh_only(policy))
+        .filter(|policy| policy.spec.combine || policy.spec.mesh.is_some())
         .cloned()
         .collect();
     additions.sort_by_cached_key(|policy| precedence_key(policy));
@@ -385,23 +414,17 @@ pub fn selection_warnings(
     let ignored = policies.iter().filter(|policy| {
         !policy.spec.combine
             && selector_matches(&policy.spec.pod_selector, labels)
-            && is_visible(policy, namespace)
-            && !names::is_part_of_combined_policy(&policy.name_any(), &name)
-    });
-    let (meshes, mut others): (Vec<_>, Vec<_>) = ignored.partition(|policy| policy.spec.mesh.is_some());
-    others.retain(|policy| {
-        policy.metadata.namespace == selected.metadata.namespace
+            && policy.metadata.namespace == selected.metadata.namespace
             && !annotations.contains_key(annotations::POLICY)
+            && !is_mesh_only(policy)
+            && names::first_policy_name(&name) != policy.name_any()
     });
-    let first = |policies: Vec<&Arc<SidecarPolicy>>| {
-        policies.into_iter().min_by_key(|policy| precedence_key(policy)).map(|policy| policy.name_any())
-    };
-    let mut warnings = Vec::new();
-    warnings.extend(first(meshes).map(|mesh| {
-        format!("using policy {name}; the pod leaves the mesh of policy {mesh}: set `combine: true` in it")
-    }));
-    warnings.extend(first(others).map(|other| {
-        format!("using policy {name}; policy {other} also selects the pod but is ignored: set `combine: true` in it")
+    let mut warnings = Vec::from_iter(ignored.min_by_key(|policy| precedence_key(policy)).map(|other| {
+        let effect = if other.spec.mesh.is_some() { "adds only its mesh" } else { "is ignored" };
+        format!(
+            "using policy {name}; policy {} also selects the pod but {effect}: set `combine: true` in it",
+            other.name_any()
+        )
     }));
     for PolicyConflict { policy, setting, reason, .. } in policy_conflicts(policies, namespace, &name) {
         warnings.push(format!("{setting} of policy {policy} is skipped: {reason}"));

@@ -10,7 +10,7 @@ use crds::{
         WeightedSource,
     },
     listener::ListenerView,
-    policy::{BackendReference, CaptureMode, CapturedName, InjectionMode, SidecarPolicySpec},
+    policy::{BackendReference, CapturedName, InjectionMode, SidecarPolicySpec},
     units::Address,
 };
 use validation::{Problem, find_ineffective_settings, find_latent_template_errors, find_missing_allow};
@@ -229,7 +229,7 @@ fn check_pod_settings(spec: &SidecarPolicySpec, config: &SidecarConfig, warnings
     }
     let captures_service =
         spec.capturing_listeners().any(|listener| matches!(listener.name, CapturedName::Service(_)));
-    if spec.capture == CaptureMode::Redirect && spec.mesh.is_none() && !captures_service {
+    if spec.redirects() && spec.mesh.is_none() && !captures_service {
         let remedy = "add mesh: {} or a listener with service, or remove the field";
         warnings.push(Problem::for_field("capture", "has no effect, because no Service is captured", remedy));
     }

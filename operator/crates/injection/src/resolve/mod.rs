@@ -36,7 +36,7 @@ use kube::ResourceExt;
 use crate::{
     index::{EffectiveMesh, Index, ObjectKey, ParentRef, ServiceInfo, ServicePortInfo},
     inject::{
-        captured::names::{is_captured_service_alias, service_fqdn},
+        captured::names::{is_captured_service_alias, service_fqdn, uses_tls},
         kv_group,
         services::{ServiceInfoSource, TargetPorts},
     },
@@ -345,7 +345,11 @@ impl<'a> PolicyResolver<'a> {
         let mut target_ports = Vec::new();
         let resolved = match names.captured_name(listener_port)? {
             CapturedName::Service(service) => {
-                self.resolve_service_port(service, transport).map(|(name, port, targets)| {
+                let resolved = self.resolve_service_port(service, transport).or_else(|problem| {
+                    let held = uses_tls(self.spec, listener).then(|| self.possible_ports(service)).flatten();
+                    held.inspect(|_| self.record_problem(problem.clone())).ok_or(problem)
+                });
+                resolved.map(|(name, port, targets)| {
                     target_ports = targets;
                     (name, port)
                 })
@@ -387,6 +391,29 @@ impl<'a> PolicyResolver<'a> {
                 None
             }
         }
+    }
+
+    /// Returns the Service's FQDN and the ports that an unresolved `reference` may mean. A listener with TLS holds them
+    /// all, because the sidecar passes a port without a listener through, in plaintext.
+    fn possible_ports(&self, reference: &ServiceReference) -> Option<(String, u16, Vec<u16>)> {
+        let namespace = reference.namespace.as_deref().unwrap_or(self.namespace);
+        let has_listener = |port: &&ServicePortInfo| {
+            self.spec.capturing_listeners().any(|listener| {
+                matches!(listener.name, CapturedName::Service(other) if other != reference
+                    && (&other.name, &other.namespace) == (&reference.name, &reference.namespace)
+                    && other.port.matches(port.number, &port.name))
+            })
+        };
+        let ports: Vec<u16> = match reference.port.number() {
+            Some(number) => vec![number],
+            None => {
+                let service = self.index.services.get(&ObjectKey::new(namespace, &reference.name))?;
+                let tcp = service.ports.iter().filter(|port| port.transport == Some(Transport::Tcp));
+                tcp.filter(|port| !has_listener(port)).map(|port| port.number).collect()
+            }
+        };
+        let (first, others) = ports.split_first()?;
+        Some((service_fqdn(&reference.name, namespace, self.domain), *first, others.to_vec()))
     }
 
     /// Returns the Service's FQDN, the port that the listener binds, and the additional target ports that it

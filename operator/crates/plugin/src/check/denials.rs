@@ -15,7 +15,7 @@ use crate::finding::{Finding, Severity};
 pub(super) fn describe_denial(namespace: &str, message: &str) -> Finding {
     if message.contains("no SidecarPolicy") {
         Finding::ok("the webhook responds")
-    } else if message.contains("plaintext ports of this pod cannot be closed") {
+    } else if message.contains("the mesh of policy") {
         Finding::error(format!("new pods in namespace {namespace} are denied: {message}"))
     } else {
         // Real pods may have what the test pod lacks, such as a volume.

@@ -281,13 +281,13 @@ spec:
         let policy = format!("{}{listeners}", POLICY.split_once("http:").unwrap().0);
         let client = deployment("app: client", "sidecar.io/inject: 'true'")
             .replace("{name: app}", "{name: app, ports: [{containerPort: 80}]}");
-        let redirecting = policy.replace("spec:\n", "spec:\n  capture: Redirect\n");
-        let redirected = check_text(&[SERVICE, &redirecting, &client].concat()).await;
+        let redirected = check_text(&[SERVICE, &policy, &client].concat()).await;
         assert!(redirected.iter().all(|(severity, _)| *severity != Severity::Error), "{redirected:?}");
+        let policy = policy.replace("spec:\n", "spec:\n  capture: HostsFile\n");
         let results = check_text(&[SERVICE, &policy, &client].concat()).await;
         for (severity, part) in [
             (Severity::Note, "own port 80 bypasses the mutual TLS"),
-            (Severity::Error, "web:80 is called directly"),
+            (Severity::Error, "to web:80, but this pod would send them in plaintext"),
         ] {
             assert!(
                 results.iter().any(|(other, text)| *other == severity && text.contains(part)),

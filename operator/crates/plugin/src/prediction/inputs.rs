@@ -7,7 +7,7 @@ use std::{
 
 use crds::{
     names,
-    policy::{CaptureMode, ClusterSidecarPolicy, SidecarPolicy},
+    policy::{ClusterSidecarPolicy, SidecarPolicy},
 };
 use k8s_openapi::{
     api::core::v1::{ConfigMap, Namespace},
@@ -156,8 +156,11 @@ impl PredictionInputs {
 
     /// Reads whether the node agent is installed, and the configurations that outlive their deleted policies.
     pub(crate) async fn read_sidecar_settings(&mut self, client: &Client) {
-        let redirects =
-            self.change.after.policies().any(|policy| policy.spec.capture == CaptureMode::Redirect);
+        let redirects = self
+            .change
+            .after
+            .policies()
+            .any(|policy| operator_injection::inject::captured::may_redirect(&policy.spec));
         self.has_node_agent = redirects && node_agent::is_installed(client).await;
         for Workload { namespace, running, .. } in &mut self.workloads {
             let policies = self.change.before.effective(namespace, self.namespaces.get(namespace));

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use crds::policy::{CaptureMode, CapturedName};
+use crds::policy::CapturedName;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
@@ -29,14 +29,14 @@ pub(crate) async fn fetch_captured_hosts(
     let source = KubePolicySource { client: client.clone(), index: Arc::default() };
     let policies = source.fetch_policies(namespace).await.map_err(|error| error.source)?;
     let mut captures = NamespaceCapturedHosts::default();
-    if policies.iter().any(|policy| policy.spec.capture == CaptureMode::Redirect) {
+    if policies.iter().any(|policy| policy.spec.redirects()) {
         let labels = Api::<Namespace>::all(client.clone()).get_metadata(namespace).await?.metadata.labels;
         let is_available =
             allows_net_admin(&labels.unwrap_or_default()) || node_agent::is_installed(client).await;
         captures.redirect_error = (!is_available).then(|| net_admin_denied_message(namespace));
     }
     for policy in &*policies {
-        let redirects = policy.spec.capture == CaptureMode::Redirect && captures.redirect_error.is_none();
+        let redirects = policy.spec.redirects() && captures.redirect_error.is_none();
         for listener in policy.spec.capturing_listeners() {
             let name = match listener.name {
                 CapturedName::Hostname(name, port) => format!("{name}:{port}"),

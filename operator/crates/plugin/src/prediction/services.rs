@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use crds::policy::{CaptureMode, CapturedName, SidecarPolicy};
+use crds::policy::{CapturedName, SidecarPolicy};
 use k8s_openapi::api::{
     core::v1::{Namespace, Service},
     discovery::v1::EndpointSlice,
@@ -15,7 +15,10 @@ use k8s_openapi::api::{
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use operator_injection::{
     index::{HEADLESS_LABEL, Index, NamespaceInfo, ObjectKey, ServiceInfo, SlicePorts},
-    inject::{captured::allows_net_admin, services::ServiceInfoSource},
+    inject::{
+        captured::{allows_net_admin, may_redirect},
+        services::ServiceInfoSource,
+    },
 };
 use serde_json::Value;
 
@@ -132,7 +135,7 @@ impl ServiceLookup {
                 Err(error) => findings.extend(cluster.mark_unreadable(owner, &error)),
             }
         }
-        if policies.iter().any(|policy| policy.spec.capture == CaptureMode::Redirect) {
+        if policies.iter().any(|policy| may_redirect(&policy.spec)) {
             cluster.has_node_agent = node_agent::is_installed(client).await;
         }
         findings

@@ -9,7 +9,7 @@ use std::{
 
 use crds::{
     mesh::EdgeTransport,
-    settings::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAllowRule, MeshDefault},
+    settings::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAllowRule, MeshDefault, MeshMode},
     units::AccountPattern,
 };
 use operator_diagnosis::traffic::{MeshEdge, Peer, fold_edges};
@@ -30,6 +30,8 @@ struct NamespaceCalls<'a> {
     replaced: Vec<&'a MeshAllowRule>,
     /// The accounts that would admit everyone if no rule named them any more.
     restricted: BTreeSet<&'a str>,
+    /// Whether the namespace is Strict already, so that the patch is no dry run.
+    is_strict: bool,
     /// Calls that the user should review.
     remarks: BTreeSet<String>,
 }
@@ -61,6 +63,9 @@ pub(super) fn print_rules(view: &TrafficView, mut out: impl Write) -> Result<(),
     }
     let folded = fold_edges(&view.edges);
     for (index, (namespace, calls)) in namespaces.iter_mut().enumerate() {
+        let mut reports =
+            view.survey.pods.iter().filter(|pod| pod.namespace() == *namespace).flat_map(|pod| &pod.report);
+        calls.is_strict = reports.any(|report| report.mode == MeshMode::Strict);
         calls.add_existing_rules(view, namespace);
         for edge in &folded {
             for callee in edge.to.iter().filter(|peer| peer.namespace == *namespace && callees.contains(peer))
@@ -140,6 +145,8 @@ impl<'a> NamespaceCalls<'a> {
             .filter(|policy| policy.spec.mesh.is_some())
             .partition(|policy| is_cluster_scoped(policy));
         let patched = if own.is_empty() { cluster } else { own };
+        let meshes = patched.iter().flat_map(|policy| &policy.spec.mesh);
+        self.is_strict = meshes.map(|mesh| mesh.access.mode()).any(|mode| mode == MeshMode::Strict);
         if patched.len() > 1 {
             self.remarks.insert("Several policies have a mesh, so divide these rules among them.".to_owned());
         }
@@ -173,7 +180,10 @@ impl<'a> NamespaceCalls<'a> {
         }
         match rules.is_empty() {
             true => writeln!(out, "spec:\n  mesh: {{}}"),
-            false => write!(out, "spec:\n  mesh:\n    allow:\n{}", rules.concat()),
+            false => {
+                let mode = if self.is_strict { "" } else { "    mode: Permissive    # a dry run\n" };
+                write!(out, "spec:\n  mesh:\n{mode}    allow:\n{}", rules.concat())
+            }
         }
     }
 

@@ -51,5 +51,8 @@ fn default_deny_applies_to_stored_configuration_of_any_version() {
     let data = config_map(&applied).data.as_ref().unwrap();
     assert_eq!(Vec::from_iter(data.keys()), [names::CONFIG_KEY]);
     let mesh = parse_config(&data[names::CONFIG_KEY]).unwrap().mesh.unwrap();
-    assert_eq!((json!(mesh.access), mesh.services.len()), (json!({"default": "Deny"}), 2500));
+    assert_eq!(
+        (json!(mesh.access), mesh.services.len()),
+        (json!({"mode": "Strict", "default": "Deny"}), 2500)
+    );
 }

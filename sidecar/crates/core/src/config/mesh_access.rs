@@ -86,15 +86,15 @@ impl AccessTracker {
         let mut access = current.access.clone().unwrap_or_default();
         let generation = current.policy.as_ref().map(|policy| policy.generation);
         // A combined policy can change the mode without changing the generation.
-        let is_confirmed = access.mode == MeshMode::Strict || self.is_api_connected && !may_be_unwritten;
+        let is_confirmed = access.mode() == MeshMode::Strict || self.is_api_connected && !may_be_unwritten;
         self.has_caught_up |=
             generation > strict_generation || generation == strict_generation && is_confirmed;
-        if strict_generation.is_some() && !self.has_caught_up && access.mode != MeshMode::Strict {
+        if strict_generation.is_some() && !self.has_caught_up && access.mode() != MeshMode::Strict {
             tracing::warn!(
                 "enforcing Strict mode, because the configuration may be older than the pod: if the policy is \
                  Permissive and this lasts, recreate the pod"
             );
-            access.mode = MeshMode::Strict;
+            access.written_mode = Some(MeshMode::Strict);
         }
         Some(access)
     }
@@ -185,8 +185,8 @@ fn remove_new_grants(access: &mut MeshAccess, previous: &MeshAccess) {
     if previous.default == MeshDefault::Deny {
         access.default = MeshDefault::Deny;
     }
-    if previous.mode == MeshMode::Strict {
-        access.mode = MeshMode::Strict;
+    if previous.mode() == MeshMode::Strict || access.allows_downgrade() {
+        access.written_mode = previous.written_mode;
     }
 }
 
@@ -271,8 +271,8 @@ mod tests {
         let text = b"policy: {namespace: a, name: b, generation: 3}\nmesh: {mode: Permissive}";
         let mut tracker = AccessTracker::default();
         tracker.observe(Api, AccessVersion::read(text, ([127, 0, 0, 1], 15470).into()).unwrap());
-        assert_eq!(tracker.enforced_access(Some(3), true).unwrap().mode, Strict);
-        assert_eq!(tracker.enforced_access(Some(3), false).unwrap().mode, Permissive);
+        assert_eq!(tracker.enforced_access(Some(3), true).unwrap().mode(), Strict);
+        assert_eq!(tracker.enforced_access(Some(3), false).unwrap().mode(), Permissive);
     }
 
     #[test]
@@ -298,7 +298,7 @@ mod tests {
                 tracker.observe(*origin, version.unwrap());
                 enforced = tracker.enforced_access(Some(3), false);
             }
-            assert_eq!(enforced.unwrap().mode, expected, "{history:?}");
+            assert_eq!(enforced.unwrap().mode(), expected, "{history:?}");
         }
     }
 }

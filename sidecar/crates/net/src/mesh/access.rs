@@ -56,7 +56,7 @@ impl AccessControl {
 
     pub(super) fn admission(&self, account: Option<&Account>, addresses: &CallAddresses) -> Admission {
         let rules = &self.state.lock().rules;
-        if rules.mode == MeshMode::Permissive {
+        if rules.mode() == MeshMode::Permissive {
             return Admission::Any;
         }
         match self.decide(rules, account, addresses) {
@@ -116,7 +116,7 @@ impl AccessControl {
 
     /// Records how much the rules allow the caller, and returns `false` if it must be rejected.
     fn evaluate(&self, state: &mut AccessState, caller: &Caller) -> bool {
-        let is_enforced = state.rules.mode == MeshMode::Strict;
+        let is_enforced = state.rules.mode() == MeshMode::Strict;
         let account = caller.identity().map(|identity| &identity.account);
         let mut restriction = "";
         match self.decide(&state.rules, account, &caller.addresses) {

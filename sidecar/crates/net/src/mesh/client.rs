@@ -13,7 +13,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use crds::{
-    config::MeshMode,
+    config::{MeshAccess, MeshMode},
     mesh::{
         Direction, EdgeKey, EdgeProtocol, EdgeTransport,
         lookup::{LookupAnswer, LookupKey},
@@ -46,6 +46,7 @@ pub struct TunnelClient {
     pub(super) pool: TunnelPool,
     pub(super) edges: Arc<EdgeTable>,
     is_strict: AtomicBool,
+    allows_downgrade: AtomicBool,
     /// The directory's Services, as `NAMESPACE/NAME`.
     services: ArcSwap<HashSet<Arc<str>>>,
     lookups: Arc<Lookups>,
@@ -72,6 +73,7 @@ impl TunnelClient {
             identity_deadline: Instant::now() + IDENTITY_TIMEOUT,
             edges,
             is_strict: AtomicBool::new(false),
+            allows_downgrade: AtomicBool::new(false),
             services: ArcSwap::default(),
             lookups,
             config_version: AtomicU64::new(0),
@@ -82,9 +84,10 @@ impl TunnelClient {
     }
 
     /// Sets the mode and the directory's Services, as `NAMESPACE/NAME`.
-    pub fn configure(&self, mode: MeshMode, services: HashSet<Arc<str>>) {
+    pub fn configure(&self, access: &MeshAccess, services: HashSet<Arc<str>>) {
         self.services.store(Arc::new(services));
-        self.is_strict.store(mode == MeshMode::Strict, Ordering::Relaxed);
+        self.is_strict.store(access.mode() == MeshMode::Strict, Ordering::Relaxed);
+        self.allows_downgrade.store(access.allows_downgrade(), Ordering::Relaxed);
         self.config_version.fetch_add(1, Ordering::AcqRel);
     }
 
@@ -149,6 +152,10 @@ impl TunnelClient {
 
     pub(super) fn is_strict(&self) -> bool {
         self.is_strict.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn allows_downgrade(&self) -> bool {
+        self.allows_downgrade.load(Ordering::Relaxed)
     }
 
     /// Returns `true` if the Service is in the directory, or was only left out because that is too large.

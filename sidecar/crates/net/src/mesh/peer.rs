@@ -1,7 +1,8 @@
 //! Carries out the [plan](super::plan) for the connections to one destination, and counts them.
 //!
-//! In Permissive mode, a client whose tunnel fails uses plaintext and retries in the background, unless the pod
-//! has answered a tunnel before. Strict mode has no such fallback, so stale answers cannot downgrade a call.
+//! A client whose tunnel fails may use plaintext and retry in the background, unless the pod has answered a tunnel
+//! before. Only a written Permissive mode does that for a destination that is known to be meshed. Strict mode does
+//! not do it for any endpoint of the mesh's Services, so stale answers cannot downgrade a call.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -18,7 +19,7 @@ use super::{
     CallOutcome, ClosedPortGuard, EdgeCounters, OpenEdgeGuard, Tunnel, TunnelClient, TunnelHeader,
     TunnelProtocol, TunnelReply, TunnelTarget,
     dial::{AnsweredTunnel, DialRequest, TunnelFailure},
-    plan::{ConnectAction, ConnectPlan, TunnelPlan, TunnelPort},
+    plan::{ConnectAction, ConnectPlan, Membership, TunnelPlan, TunnelPort},
 };
 use crate::{
     ReplyHistory, Socket,
@@ -144,7 +145,7 @@ impl TunnelPeer {
     pub fn is_meshed(&self) -> bool {
         !matches!(
             self.plan().action,
-            ConnectAction::Direct | ConnectAction::Tunnel(TunnelPlan { is_optional: true, .. })
+            ConnectAction::Direct | ConnectAction::Tunnel(TunnelPlan { membership: Membership::Unknown, .. })
         )
     }
 
@@ -172,7 +173,8 @@ impl TunnelPeer {
             ConnectAction::Direct | ConnectAction::Plaintext(_) => true,
             ConnectAction::Refuse(_) => false,
             ConnectAction::Tunnel(tunnel) => {
-                self.may_fall_back(tunnel) && (self.plaintext_reason(tunnel).is_some() || tunnel.is_optional)
+                self.may_fall_back(tunnel)
+                    && (self.plaintext_reason(tunnel).is_some() || tunnel.membership == Membership::Unknown)
             }
         }
     }
@@ -316,7 +318,7 @@ impl TunnelPeer {
         // certificate is at fault.
         let can_help = has_own_port || is_handshake && error.kind() != io::ErrorKind::TimedOut;
         // Something answered on the sidecar's port, so the address is not outside the mesh after all.
-        let is_forbidden = is_handshake && self.client.is_strict();
+        let is_forbidden = is_handshake && !self.client.allows_downgrade();
         // A health check has little time for its handshake, so its failure must not downgrade the calls.
         let is_only_check = is_handshake && call.counted_as.is_none();
         match self.may_fall_back(plan)
@@ -331,14 +333,19 @@ impl TunnelPeer {
 
     /// Keeps a call that was never sent from being counted with earlier plaintext calls.
     fn record_unsent(&self, error: io::Error) -> io::Error {
-        if self.client.is_strict() && !matches!(*self.state.lock(), PeerState::Confirmed(_)) {
+        if !self.client.allows_downgrade() && !matches!(*self.state.lock(), PeerState::Confirmed(_)) {
             self.edge.store(None);
         }
         error
     }
 
     fn may_fall_back(&self, plan: &TunnelPlan) -> bool {
-        (plan.is_optional || !self.client.is_strict())
+        let is_allowed = match plan.membership {
+            Membership::Meshed => self.client.allows_downgrade(),
+            Membership::Endpoint => !self.client.is_strict(),
+            Membership::Unknown => true,
+        };
+        is_allowed
             && !matches!(*self.state.lock(), PeerState::Confirmed(_))
             && !plan.pod_uid.as_ref().is_some_and(|uid| self.client.is_confirmed(uid))
     }

@@ -63,10 +63,20 @@ pub(super) struct TunnelPlan {
     /// `None` accepts every identity.
     pub(super) server: Option<AccountPattern>,
     pub(super) pod_uid: Option<Arc<str>>,
-    /// Whether the destination may be outside the cluster, so that even Strict mode falls back to plaintext.
-    pub(super) is_optional: bool,
+    pub(super) membership: Membership,
     /// Whether kube-proxy picks the pod, so that a shared tunnel would send all connections to the same one.
     pub(super) is_cluster_ip: bool,
+}
+
+/// What is known about a destination's part in the mesh. It decides which modes may fall back to plaintext.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Membership {
+    /// The operator has said that it is meshed.
+    Meshed,
+    /// It is an endpoint of one of the mesh's Services, but may have no sidecar.
+    Endpoint,
+    /// It may be outside the cluster.
+    Unknown,
 }
 
 /// The port to which a tunnel is opened.
@@ -155,7 +165,7 @@ impl PlanInput<'_> {
             // A caller that names an address means its present owner, who may have changed during an outage.
             server: (self.is_answer_current || !self.is_by_address()).then_some(account),
             pod_uid: Some(pod.uid.as_str().into()),
-            is_optional: false,
+            membership: Membership::Meshed,
             is_cluster_ip: false,
         })
     }
@@ -171,7 +181,7 @@ impl PlanInput<'_> {
                 && !self.is_own_address,
             server: namespace.map(AccountPattern::for_namespace),
             pod_uid: self.target.pod_uid.clone(),
-            is_optional: !self.is_member,
+            membership: if self.is_member { Membership::Endpoint } else { Membership::Unknown },
             is_cluster_ip: false,
         })
     }
@@ -196,7 +206,7 @@ fn through_cluster_ip(namespace: &str) -> ConnectAction {
         tries_both_ports: false,
         server: Some(AccountPattern::for_namespace(namespace)),
         pod_uid: None,
-        is_optional: false,
+        membership: Membership::Meshed,
         is_cluster_ip: true,
     })
 }
@@ -228,9 +238,12 @@ mod tests {
             is_strict: true,
         };
         match input.action() {
-            ConnectAction::Tunnel(TunnelPlan { port, server, is_optional, .. }) => {
+            ConnectAction::Tunnel(TunnelPlan { port, server, membership, .. }) => {
                 let server = server.map_or("anyone".to_owned(), |server| server.to_string());
-                format!("{server} at {port:?}{}", if is_optional { " or plaintext" } else { "" })
+                format!(
+                    "{server} at {port:?}{}",
+                    if membership == Membership::Unknown { " or plaintext" } else { "" }
+                )
             }
             ConnectAction::Refuse(_) => "Refuse".to_owned(),
             other => format!("{other:?}"),

@@ -207,7 +207,7 @@ mod tests {
             tries_both_ports: false,
             server: None,
             pod_uid: None,
-            is_optional: false,
+            membership: crate::mesh::plan::Membership::Meshed,
             is_cluster_ip: false,
         };
         let header = TunnelHeader {

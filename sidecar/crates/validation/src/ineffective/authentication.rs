@@ -29,9 +29,6 @@ fn check_methods(settings: &Authentication, scope: &mut FieldScope<'_>) {
         scope.report_unused(&rules, "with basic.alwaysAllowed", "unset basic.alwaysAllowed");
         let fields = [("basic.alwaysAllowed", allow.is_empty() && oidc.is_none())];
         scope.report_unused(&fields, "without allow", "add rules to allow");
-    } else if basic.is_none() {
-        let condition = "with only external, whose service alone decides who is allowed";
-        scope.report_unused(&rules, condition, "add another authentication method");
     }
     if let Some(jwt) = jwt {
         let fields =

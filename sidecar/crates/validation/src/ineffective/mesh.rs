@@ -2,13 +2,12 @@
 
 use crds::{
     config::{HttpMethod, MeshAccess, MeshRequestMatch, MeshRulePort, PathMatchType},
-    settings::{MeshAllowRule, MeshDefault, MeshMode},
+    settings::MeshAllowRule,
 };
 
 use crate::field_scope::FieldScope;
 
 pub(super) fn check_access(access: &MeshAccess, scope: &mut FieldScope<'_>) {
-    check_mode(access, scope);
     check_overlaps(&access.allow, scope);
     for (index, rule) in access.allow.iter().enumerate() {
         let mut scope = scope.list_item("allow", index);
@@ -29,20 +28,6 @@ pub(super) fn check_access(access: &MeshAccess, scope: &mut FieldScope<'_>) {
             check_request(request, &mut scope.list_item("requests", index));
         }
     }
-}
-
-fn check_mode(access: &MeshAccess, scope: &mut FieldScope<'_>) {
-    let subject = match (access.mode, access.default, access.allow.is_empty()) {
-        (MeshMode::Strict, ..) | (_, MeshDefault::Allow, true) => return,
-        (_, MeshDefault::Deny, _) => "default: Deny",
-        (_, MeshDefault::Allow, false) => "allow",
-    };
-    scope.field("mode").report(
-        format!(
-            "{subject} denies nothing in Permissive mode, which only counts the calls that it would deny"
-        ),
-        "set mode: Strict once `kubectl sidecar edges` shows no call that would fail",
-    );
 }
 
 /// Reports each rule that another one makes redundant. Of two equivalent rules, that is the second.

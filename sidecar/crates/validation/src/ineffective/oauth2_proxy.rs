@@ -46,10 +46,9 @@ pub(super) fn check_compatibility(oidc: &Oidc, has_basic: bool, scope: &mut Fiel
 }
 
 fn check_provider(provider: &LoginProvider, scope: &mut FieldScope<'_>) {
-    use ProviderKind::{Azure, Bitbucket, EntraId, Github, Gitlab, Google};
-    let LoginProvider { kind, membership, .. } = provider;
+    use ProviderKind::{Azure, Github, Google};
+    let kind = &provider.kind;
     let directory_fields = [
-        ("membership.groups", !membership.groups.is_empty()),
         ("adminEmail", provider.admin_email.is_some()),
         ("organizationIdScope", provider.organization_id_scope.is_some()),
     ];
@@ -62,12 +61,6 @@ fn check_provider(provider: &LoginProvider, scope: &mut FieldScope<'_>) {
             );
         }
     };
-    require(&[Github, Bitbucket], &[("membership.organization", membership.organization.is_some())]);
-    require(&[Github, Bitbucket], &[("membership.repository", membership.repository.is_some())]);
-    require(&[Github], &[("membership.teams", !membership.teams.is_empty())]);
-    require(&[Github], &[("membership.users", !membership.users.is_empty())]);
-    require(&[EntraId], &[("membership.tenants", !membership.tenants.is_empty())]);
-    require(&[Gitlab], &[("membership.projects", !membership.projects.is_empty())]);
     require(&[Azure], &[("groupField", provider.group_field.is_some())]);
     require(&[Github, Google], &[("apiCredentialsFile", provider.api_credentials_file.is_some())]);
     require(&[Google], &[("defaultCredentials", provider.default_credentials.is_some())]);

@@ -1,7 +1,7 @@
-//! Determines which hostnames cannot be routed through a pod's sidecar. The pod still starts, and its clients
-//! connect to those hosts directly.
+//! Determines which hostnames cannot be routed through a pod's sidecar. Its clients connect to those hosts
+//! directly, unless they would miss a listener's TLS.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use crds::{
     config::Transport,
@@ -22,6 +22,7 @@ use crate::inject::{
     mesh::probes::declared_probes,
     placement::SidecarPlacement,
     pod::{PodView, name},
+    services::ServiceInfo,
 };
 
 /// Properties of a pod that can prevent routing a hostname through its sidecar.
@@ -31,8 +32,8 @@ pub(super) struct PodCaptureConstraints<'a> {
     used_ports: Vec<(u16, Transport, String)>,
     /// Names that are already in the pod's hosts file.
     existing_hosts: BTreeSet<&'a str>,
-    /// Headless Services that select this pod.
-    headless_services: Vec<String>,
+    /// The Services that select this pod.
+    own_services: Vec<(String, Arc<ServiceInfo>)>,
     namespace: &'a str,
     /// The pod's `ip_unprivileged_port_start` sysctl, if set. The sidecar cannot bind lower ports.
     unprivileged_port_start: Option<u32>,
@@ -71,13 +72,11 @@ impl<'a> PodCaptureConstraints<'a> {
                 }
             }
         }
-        let headless_services =
-            selecting_services.into_iter().filter(|(_, service)| service.headless).map(|(name, _)| name);
         Self {
             is_native_sidecar: placement == SidecarPlacement::Native,
             used_ports,
             existing_hosts: user_hostnames(pod),
-            headless_services: headless_services.collect(),
+            own_services: selecting_services,
             namespace,
             unprivileged_port_start: unprivileged_port_start(pod).and_then(|value| value.parse().ok()),
         }
@@ -88,8 +87,15 @@ impl<'a> PodCaptureConstraints<'a> {
         self.used_ports.iter().any(|(used, _, _)| *used == port)
     }
 
+    /// Returns the host's Service if it selects this pod.
+    pub(super) fn own_service(&self, host: &CapturedHost<'_>) -> Option<&ServiceInfo> {
+        let (_, service) =
+            self.own_services.iter().find(|(name, _)| host.service == Some((name, self.namespace)))?;
+        Some(service)
+    }
+
     /// Returns `true` if the pod's sysctl prevents the sidecar from binding this port.
-    pub(super) fn is_privileged_port(&self, port: u16) -> bool {
+    fn is_privileged_port(&self, port: u16) -> bool {
         self.unprivileged_port_start.is_some_and(|lowest| u32::from(port) < lowest)
     }
 
@@ -102,16 +108,15 @@ impl<'a> PodCaptureConstraints<'a> {
             return Some(skipped(SkipReason::NotNative, why.to_owned()));
         }
         let (reason, why) = host.skip_reason.as_ref()?;
-        Some(skipped(*reason, why.clone()))
+        // The Service may come later, and its calls must not miss the TLS then. The policy's ports are enough.
+        let is_early = host.uses_tls && *reason == SkipReason::ServiceNotFound && !host.ports.is_empty();
+        (!is_early).then(|| skipped(*reason, why.clone()))
     }
 
     /// Returns the reason, if any, why the hosts file cannot route this hostname through the sidecar.
     pub(super) fn skip_reason_for_hosts_file(&self, host: &CapturedHost<'_>) -> Option<BypassedHostname> {
         let skipped = |reason, why: String| BypassedHostname { name: host.short_name.clone(), reason, why };
-        let is_member = |(service, namespace): (&str, &str)| {
-            namespace == self.namespace && self.headless_services.iter().any(|headless| headless == service)
-        };
-        if host.service.is_some_and(is_member) {
+        if self.own_service(host).is_some_and(|service| service.headless) {
             let why = "the pod is a member of this headless Service, which is used for peer discovery";
             return Some(skipped(SkipReason::OwnService, why.to_owned()));
         }

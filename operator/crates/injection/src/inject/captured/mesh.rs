@@ -32,24 +32,19 @@ impl HostCapturePlan {
         hosts.retain(|host| written.iter().all(|other| other.service != host.service));
         let mut free_ports = MAX_MESH_PORTS;
         let mut bypassed = Vec::new();
-        let mut self_calls = Vec::new();
-        for mut host in hosts {
-            let shared_ports = host.remove_metrics_ports(|port| blockers.is_port_in_use(port));
+        for host in hosts {
             let skipped = blockers.skip_reason_for_hosts_file(&host);
             match skipped.or_else(|| skip_reason_for_mesh(&host, written, free_ports)) {
                 Some(skipped) => bypassed.push(skipped),
                 None => {
                     free_ports -= host.ports.len();
-                    self_calls.extend(shared_ports.iter().map(|port| format!("{}:{port}", host.short_name)));
-                    self.shared_ports.extend(shared_ports);
                     self.ports.extend(host.captured_ports());
                     self.host_aliases.push((host.loopback_address, host.aliases));
                 }
             }
         }
         let names: Vec<String> = bypassed.iter().map(|host| host.name.clone()).collect();
-        self.warnings.extend(summarize("these calls bypass the mesh", &names));
-        self.warnings.extend(summarize("these metrics ports lead to this pod itself", &self_calls));
+        self.warnings.extend(summarize(&names));
         self.mesh.truncated = bypassed.len() > MAX_RECORDED_HOSTS;
         self.skipped_hosts.extend(bypassed.into_iter().take(MAX_RECORDED_HOSTS));
         self.awaits_service |= captures_missing_service(request, domain);
@@ -72,13 +67,14 @@ fn skip_reason_for_mesh(
 }
 
 /// Returns one warning for all of `names`. Warnings are truncated, so the list comes last.
-fn summarize(effect: &str, names: &[String]) -> Option<String> {
+fn summarize(names: &[String]) -> Option<String> {
     let listed = &names[..names.len().min(MAX_NAMES_IN_WARNING)];
     let rest = match names.len() - listed.len() {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
-    (!names.is_empty()).then(|| format!("without capture: Redirect, {effect}: {}{rest}", listed.join(", ")))
+    (!names.is_empty())
+        .then(|| format!("with capture: HostsFile, these calls bypass the mesh: {}{rest}", listed.join(", ")))
 }
 
 /// Returns `true` if an injected pod captures a Service that does not exist yet, as during a restore.

@@ -2,7 +2,8 @@
 //!
 //! The pod's hosts file maps each captured hostname to a loopback address, where the sidecar listens on the
 //! original ports. Applications keep their URLs, and no privileges are needed. With `capture: Redirect`, the
-//! nftables rules in [`redirect`] are used instead.
+//! nftables rules in [`redirect`] are used instead. So they are for a name whose calls would otherwise miss a
+//! listener's TLS.
 //!
 //! [`names`] lists the hostnames, [`blockers`] excludes those that cannot work in this pod, and
 //! [`HostCapturePlan`] builds the patch.
@@ -18,10 +19,7 @@ mod redirect;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
-};
+use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use crds::{
     captured::{CapturedPort, INTERCEPTED_PORTS_ENV_VAR, RedirectRule},
@@ -34,8 +32,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub(super) use self::detect::{host_aliases, injected_alias_matcher, injected_sysctl_path};
+pub(super) use self::redirect::choose_installer;
 pub use self::redirect::{RedirectedServices, allows_net_admin, net_admin_denied_message};
-pub(super) use self::redirect::{choose_installer, redirect_fallback_warning};
 use self::{
     blockers::PodCaptureConstraints,
     detect::{
@@ -43,10 +41,10 @@ use self::{
         unprivileged_port_start,
     },
     names::CapturedHost,
-    redirect::{PodRules, RedirectPortAllocator, RuleInstaller},
+    redirect::{PodRules, RedirectPortAllocator, RuleInstaller, redirect_fallback_warning},
 };
 use super::{
-    InjectRequest, InjectSettings,
+    InjectError, InjectRequest, InjectSettings,
     mesh::PodMesh,
     patch::{PatchOperation, add},
     placement::SidecarPlacement,
@@ -58,7 +56,7 @@ use super::{
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// Suffix for the warning about a hostname that bypasses the sidecar, added if the sidecar would have
-/// originated TLS for it.
+/// originated TLS for it. Only the pods of that Service are admitted with it.
 pub const TLS_BYPASS_WARNING_SUFFIX: &str = "; its calls bypass the TLS of the policy";
 
 /// Describes which hostnames are routed through the sidecar in one pod, how they are routed, and which are
@@ -67,8 +65,6 @@ pub const TLS_BYPASS_WARNING_SUFFIX: &str = "; its calls bypass the TLS of the p
 pub(super) struct HostCapturePlan {
     /// Addresses on which the sidecar accepts the traffic for captured hostnames.
     ports: Vec<CapturedPort>,
-    /// The metrics ports that are left out of `ports`, because the pod uses them itself.
-    shared_ports: BTreeSet<u16>,
     /// Hosts file entries.
     host_aliases: Vec<(Ipv4Addr, Vec<String>)>,
     /// The nftables rules that the init container installs to redirect Service IPs to the sidecar.
@@ -82,6 +78,10 @@ pub(super) struct HostCapturePlan {
     /// Its hosts file is then left unchanged, or it would bypass the sidecar for as long as it runs.
     awaits_service: bool,
     pub(super) skipped_hosts: Vec<BypassedHostname>,
+    /// Whether a listener adds TLS to calls that only redirect rules bring to it.
+    pub(super) redirects_for_tls: bool,
+    /// The first name whose calls would miss a listener's TLS, with the remedy. Such a pod must not start.
+    tls_bypass: Option<(BypassedHostname, &'static str)>,
     /// Admission warnings for the pod's creator.
     pub(super) warnings: Vec<String>,
 }
@@ -128,10 +128,9 @@ impl SkipReason {
     }
 }
 
-/// Returns `true` if injection left `port` out because the pod uses it, so that a new pod would lack it too.
-pub fn is_shared_port(pod_annotations: &BTreeMap<String, String>, port: u16) -> bool {
-    let shared = pod_annotations.get(annotations::SHARED_PORTS);
-    shared.is_some_and(|shared| shared.split(',').any(|number| number.parse() == Ok(port)))
+/// Returns `true` if some pods of the policy may need redirect rules.
+pub fn may_redirect(spec: &SidecarPolicySpec) -> bool {
+    spec.redirects() || spec.capturing_listeners().any(|listener| names::uses_tls(spec, listener.listener))
 }
 
 impl BypassedHostname {
@@ -183,58 +182,39 @@ impl HostCapturePlan {
             return plan;
         }
         let blockers = PodCaptureConstraints::new(pod, spec, placement, namespace, services);
-        let mut port_allocator = None;
-        if spec.capture == CaptureMode::Redirect && names.iter().any(|name| !name.cluster_ips.is_empty()) {
-            match installer {
-                Ok(_) => port_allocator = Some(RedirectPortAllocator::new(spec, &names, &blockers)),
-                // The mesh has already warned.
-                Err(_) if hosts_file_mesh.is_some() => {}
-                Err(reason) => plan.warnings.push(redirect_fallback_warning(&reason)),
-            }
+        let may_redirect = installer.is_ok() && spec.capture != Some(CaptureMode::HostsFile);
+        let mut port_allocator = may_redirect.then(|| RedirectPortAllocator::new(spec, &names, &blockers));
+        if spec.redirects() && names.iter().any(|name| !name.cluster_ips.is_empty()) {
+            plan.warnings.extend(installer.err().as_deref().map(redirect_fallback_warning));
         }
-        for mut name in names.iter().cloned() {
-            if is_awaited_service(pod, &name, namespace, services) {
-                plan.awaits_service = true;
-            }
-            let mut shared_ports = Vec::new();
-            let blocked_ports = name.remove_optional_ports(|port| {
-                blockers.is_port_in_use(port) || blockers.is_privileged_port(port)
-            });
-            let mut skipped = blockers.skip_reason_for_any_mode(&name);
+        for name in &names {
+            let is_awaited = is_awaited_service(pod, name, namespace, services);
+            plan.awaits_service |= is_awaited;
+            let mut skipped = blockers.skip_reason_for_any_mode(name);
             if skipped.is_none() {
-                if let Some(redirected) =
-                    port_allocator.as_mut().and_then(|allocator| allocator.allocate(&name))
-                {
-                    let (ports, redirections): (Vec<_>, Vec<_>) = redirected.into_iter().unzip();
-                    plan.ports.extend(ports);
-                    plan.redirect_rules.extend(redirections);
-                    plan.redirected_services.add(&name);
+                skipped = blockers.skip_reason_for_hosts_file(name);
+                let obstacle = skipped.as_ref().map(|skipped| skipped.reason);
+                if port_allocator.as_mut().is_some_and(|ports| plan.redirect(name, obstacle, spec, ports)) {
                     continue;
                 }
-                shared_ports = name.remove_metrics_ports(|port| blockers.is_port_in_use(port));
-                skipped = blockers.skip_reason_for_hosts_file(&name);
             }
             if let Some(mut skipped) = skipped {
                 if skipped.name != name.short_name && name.ports.len() > 1 {
                     skipped.why = format!("{}, so no port of {} is captured", skipped.why, name.short_name);
                 }
-                let may_be_redirected =
-                    spec.capture == CaptureMode::Redirect && name.is_cluster_ip_unassigned;
-                if name.uses_tls && skipped.reason != SkipReason::Unknown && !may_be_redirected {
+                if name.uses_tls && skipped.reason != SkipReason::Unknown {
+                    // A policy that callers and servers share must not keep the servers from starting.
+                    let is_tolerated = blockers.own_service(name).is_some()
+                        || is_awaited && plan.keeps_previous_capture(pod);
+                    if !is_tolerated {
+                        plan.tls_bypass.get_or_insert((skipped.clone(), tls_remedy(skipped.reason, spec)));
+                    }
                     skipped.why.push_str(TLS_BYPASS_WARNING_SUFFIX);
                 }
                 plan.warnings.push(skipped.describe());
                 plan.skipped_hosts.push(skipped);
                 continue;
             }
-            plan.shared_ports.extend(&shared_ports);
-            plan.warnings.extend(blocked_ports.iter().chain(&shared_ports).map(|port| {
-                let effect = match blockers.is_port_in_use(*port) {
-                    true => "reaches this pod itself, which uses that port",
-                    false => "is refused, because the pod may not open that port",
-                };
-                format!("{}:{port} {effect}: call another port of the Service", name.short_name)
-            }));
             if name.has_sctp {
                 plan.warnings.push(format!(
                     "{} is captured for TLS, so its SCTP port is unreachable by name",
@@ -248,7 +228,7 @@ impl HostCapturePlan {
                 ));
             }
             plan.ports.extend(name.captured_ports());
-            plan.host_aliases.push((name.loopback_address, name.aliases));
+            plan.host_aliases.push((name.loopback_address, name.aliases.clone()));
         }
         if let Some(mesh) = hosts_file_mesh {
             plan.add_mesh_services(request, mesh, &names, &blockers, domain);
@@ -256,10 +236,50 @@ impl HostCapturePlan {
         plan
     }
 
+    /// Captures `host` with redirect rules if the policy asks for that, or if `obstacle` would let its calls miss a
+    /// listener's TLS. Returns `false` if it does not.
+    fn redirect(
+        &mut self,
+        host: &CapturedHost<'_>,
+        obstacle: Option<SkipReason>,
+        spec: &SidecarPolicySpec,
+        ports: &mut RedirectPortAllocator,
+    ) -> bool {
+        let is_requested = spec.redirects() && !host.cluster_ips.is_empty();
+        if !(is_requested || host.uses_tls && obstacle.is_some()) {
+            return false;
+        }
+        // Redirecting the name's loopback address works without a cluster IP, and outlives one that changes.
+        let keeps_name = spec.capture.is_none() && !host.has_ipv6 && !host.has_sctp;
+        let uses_hosts_file = host.uses_tls
+            && matches!(obstacle, None | Some(SkipReason::PortInUse | SkipReason::PrivilegedPort))
+            && (host.cluster_ips.is_empty() || keeps_name);
+        let mut addresses = host.cluster_ips.clone();
+        addresses.extend(uses_hosts_file.then_some(std::net::IpAddr::V4(host.loopback_address)));
+        let Some(redirected) = ports.allocate(host, &addresses) else { return false };
+        for (port, rule) in redirected {
+            if !self.ports.contains(&port) {
+                self.ports.push(port);
+            }
+            self.redirect_rules.push(rule);
+        }
+        self.host_aliases.extend(uses_hosts_file.then(|| (host.loopback_address, host.aliases.clone())));
+        self.redirected_services.add(host);
+        self.redirects_for_tls |= host.uses_tls;
+        true
+    }
+
+    /// Fails if the pod would send plaintext to a name for which a listener of `policy` adds TLS.
+    pub(super) fn check_tls(&self, policy: &str) -> Result<(), InjectError> {
+        let Some((BypassedHostname { name, why, .. }, remedy)) = self.tls_bypass.clone() else {
+            return Ok(());
+        };
+        Err(InjectError::TlsBypassed { policy: policy.to_owned(), name, why, remedy })
+    }
+
     /// Returns the pod annotations that record which hostnames are routed through the sidecar. An annotation
     /// whose value is `None` is not set.
-    pub(super) fn to_annotations(&self) -> [(&'static str, Option<String>); 5] {
-        let shared: Vec<String> = self.shared_ports.iter().map(u16::to_string).collect();
+    pub(super) fn to_annotations(&self) -> [(&'static str, Option<String>); 4] {
         let skipped = (!self.skipped_hosts.is_empty()).then(|| serde_json::to_string(&self.skipped_hosts));
         let redirected =
             (!self.redirect_rules.is_empty()).then(|| serde_json::to_string(&self.redirected_services));
@@ -267,7 +287,6 @@ impl HostCapturePlan {
         [
             (annotations::INTERCEPTED_PORTS, (!self.ports.is_empty()).then(|| self.format_captured_ports())),
             (annotations::NOT_INTERCEPTED_HOSTS, skipped.map(Result::unwrap_or_default)),
-            (annotations::SHARED_PORTS, (!shared.is_empty()).then(|| shared.join(","))),
             (annotations::REDIRECTED_SERVICES, redirected.map(Result::unwrap_or_default)),
             (annotations::MESH, mesh.map(Result::unwrap_or_default)),
         ]
@@ -381,6 +400,25 @@ impl HostCapturePlan {
         let annotation_path =
             format!("/metadata/annotations/{}", json_pointer::escape(annotations::ADDED_SYSCTL));
         vec![add(&annotation_path, sysctl_patch.path.as_str().into()), sysctl_patch]
+    }
+}
+
+/// Returns how to bring a name's calls to its listener after all.
+fn tls_remedy(reason: SkipReason, spec: &SidecarPolicySpec) -> &'static str {
+    match reason {
+        SkipReason::PortInUse | SkipReason::PrivilegedPort
+            if spec.capture == Some(CaptureMode::HostsFile) =>
+        {
+            "Change the port, remove capture: HostsFile"
+        }
+        SkipReason::PortInUse | SkipReason::PrivilegedPort => {
+            "Change the port, install the node agent (Helm value nodeAgent.enabled), allow NET_ADMIN"
+        }
+        SkipReason::NotNative => "Use injection.mode: Native",
+        SkipReason::ServiceNotFound | SkipReason::PortNotFound => {
+            "Create the Service, give its port by number"
+        }
+        _ => "Remove that cause",
     }
 }
 

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use crds::{
     captured::CapturedPort,
     config::Transport,
-    policy::{CaptureMode, CapturedName, MeshSpec, ServiceReference, SidecarPolicySpec},
+    policy::{CapturedName, MeshSpec, ServiceReference, SidecarPolicySpec},
 };
 
 use super::{ServiceInfoSource, SkipReason};
@@ -20,9 +20,6 @@ use crate::inject::{
 
 /// Maximum number of ports per hostname. Each port costs one socket in every pod.
 const MAX_PORTS_PER_NAME: usize = 64;
-
-/// A Service port whose name contains one of these is scraped at the pods' addresses, not called by name.
-const METRICS_PORT_NAMES: [&str; 2] = ["metrics", "prometheus"];
 
 /// A Service or hostname whose traffic a policy routes through the sidecar.
 #[derive(Debug, Clone, PartialEq)]
@@ -49,16 +46,12 @@ pub struct CapturedHost<'a> {
     /// plaintext.
     pub(super) uses_tls: bool,
     /// The target ports of a headless Service, except those that are also Service ports or that the policy
-    /// names.
+    /// names. They do not count toward the limit on ports.
     extra_target_ports: Vec<(u16, Transport)>,
-    /// The number and name of each metrics port that no listener serves.
-    metrics_ports: Vec<(u16, String)>,
     /// Whether this is a headless Service with a named target port that is not resolved yet.
     pub(super) has_unresolved_port: bool,
     /// Whether the Service has an SCTP port, which the sidecar cannot forward.
     pub(super) has_sctp: bool,
-    /// Whether the Service has no cluster IP yet, because it comes from a manifest that has not been applied.
-    pub(super) is_cluster_ip_unassigned: bool,
 }
 
 /// A hostname whose traffic is routed through the sidecar, which adds TLS to it.
@@ -88,7 +81,8 @@ pub fn tls_originated_hosts(
     names.map(convert).collect()
 }
 
-fn uses_tls(spec: &SidecarPolicySpec, listener: &str) -> bool {
+/// Returns `true` if the listener of this name adds TLS to the calls that it receives.
+pub(crate) fn uses_tls(spec: &SidecarPolicySpec, listener: &str) -> bool {
     spec.http.iter().any(|http| http.name == listener && http.sites.iter().any(|site| site.tls.is_some()))
         || spec.tcp.iter().any(|tcp| tcp.name == listener && tcp.backend_tls.is_some())
 }
@@ -122,7 +116,7 @@ pub(crate) fn hostnames_for_template_hash(spec: &SidecarPolicySpec) -> Vec<Strin
             entries.push(name);
         }
     }
-    if spec.capture == CaptureMode::Redirect && !entries.is_empty() {
+    if spec.redirects() && !entries.is_empty() {
         entries.push("redirected".to_owned());
     }
     entries
@@ -187,7 +181,6 @@ pub(super) fn captured_hosts<'a>(
                 let name = &mut names[index];
                 name.uses_tls |= uses_tls(spec, listener.listener);
                 name.extra_target_ports.retain(|(port, _)| Some(*port) != reference.port.number());
-                name.metrics_ports.retain(|(number, name)| !reference.port.matches(*number, name));
                 if let Some(port) = reference.port.number()
                     && (name.is_external_name || name.ports.is_empty())
                 {
@@ -235,10 +228,7 @@ pub fn captured_service_ports(
         let is_missing = matches!(name.skip_reason, Some((SkipReason::ServiceNotFound, _)));
         name.service.is_some() && !is_missing
     };
-    let mut names = captured_hosts(spec, namespace, services, domain);
-    // Leave out the optional target ports of headless Services. Injection skips them if they conflict, so a
-    // pod that lacks them is not outdated.
-    names.iter_mut().for_each(|name| drop(name.remove_optional_ports(|_| true)));
+    let names = captured_hosts(spec, namespace, services, domain);
     names.iter().filter(is_existing_service).flat_map(CapturedHost::captured_ports).collect()
 }
 
@@ -297,8 +287,6 @@ fn captured_host_for_service<'a>(
         Some(service) => {
             target.is_external_name = service.external_name.is_some();
             target.has_ipv6 = service.has_ipv6;
-            target.is_cluster_ip_unassigned =
-                service.cluster_ips.is_empty() && !service.headless && !target.is_external_name;
             target.cluster_ips.clone_from(&service.cluster_ips);
             target
                 .add_service_ports(&service, &TargetPorts::new(services, service_namespace, name, &service));
@@ -338,10 +326,8 @@ impl<'a> CapturedHost<'a> {
             skip_reason: None,
             uses_tls: false,
             extra_target_ports: Vec::new(),
-            metrics_ports: Vec::new(),
             has_unresolved_port: false,
             has_sctp: false,
-            is_cluster_ip_unassigned: false,
         }
     }
 
@@ -359,35 +345,8 @@ impl<'a> CapturedHost<'a> {
                 self.extra_target_ports.push((target, transport));
             }
             self.add_port(port.number, transport);
-            let is_metrics = METRICS_PORT_NAMES.iter().any(|name| port.name.contains(name));
-            if is_metrics && transport == Transport::Tcp && service.ports.len() > 1 {
-                self.metrics_ports.push((port.number, port.name.clone()));
-            }
         }
         self.extra_target_ports.retain(|(target, _)| service.ports.iter().all(|port| port.number != *target));
-    }
-
-    /// Removes and returns the optional target ports for which `is_upload_blocked` returns `true`.
-    ///
-    /// A target port is optional if the sidecar originates TLS: it is then the server's TLS port, which
-    /// plaintext clients do not use. A conflict on that port should not make the whole host bypass the
-    /// sidecar.
-    pub(super) fn remove_optional_ports(&mut self, is_blocked: impl Fn(u16) -> bool) -> Vec<u16> {
-        let is_removed = |port: &mut (u16, Transport)| {
-            self.uses_tls && self.extra_target_ports.contains(port) && is_blocked(port.0)
-        };
-        self.ports.extract_if(.., is_removed).map(|(port, _)| port).collect()
-    }
-
-    /// Removes and returns the blocked metrics ports. Many workloads use the same one, which should not keep them
-    /// from capturing each other's Services.
-    pub(super) fn remove_metrics_ports(&mut self, is_blocked: impl Fn(u16) -> bool) -> Vec<u16> {
-        let is_removed = |(port, transport): &mut (u16, Transport)| {
-            *transport == Transport::Tcp
-                && self.metrics_ports.iter().any(|(number, _)| number == port)
-                && is_blocked(*port)
-        };
-        self.ports.extract_if(.., is_removed).map(|(port, _)| port).collect()
     }
 
     fn add_port(&mut self, port: u16, transport: Transport) {

@@ -41,7 +41,7 @@ pub struct RedirectedServices(BTreeMap<String, Vec<IpAddr>>);
 
 impl RedirectedServices {
     pub fn add(&mut self, host: &CapturedHost<'_>) {
-        if let Some((service, namespace)) = host.service {
+        if let Some((service, namespace)) = host.service.filter(|_| !host.cluster_ips.is_empty()) {
             self.0.insert(format!("{namespace}/{service}"), host.cluster_ips.clone());
         }
     }
@@ -66,13 +66,13 @@ pub fn allows_net_admin(labels: &BTreeMap<String, String>) -> bool {
     labels.get(POD_SECURITY).is_none_or(|standard| standard == PRIVILEGED_STANDARD)
 }
 
-/// Explains why `capture: Redirect` has no effect in a namespace that forbids `NET_ADMIN`.
+/// Explains why connections cannot be redirected in a namespace that forbids `NET_ADMIN`.
 pub fn net_admin_denied_message(namespace: &str) -> String {
     format!("namespace {namespace} forbids NET_ADMIN with label {POD_SECURITY}")
 }
 
 /// Returns the warning for a pod that gets the hosts file instead of redirect rules.
-pub(in crate::inject) fn redirect_fallback_warning(reason: &str) -> String {
+pub(super) fn redirect_fallback_warning(reason: &str) -> String {
     format!("capture: Redirect has no effect, using the hosts file: {reason}")
 }
 
@@ -138,15 +138,19 @@ impl RedirectPortAllocator {
         Self(REDIRECTED_PORTS.filter(is_free).collect::<Vec<_>>().into_iter())
     }
 
-    /// Allocates listen addresses and redirect rules for a host. Returns `None` if the host has no cluster IP
-    /// or too few ports remain.
-    pub(super) fn allocate(&mut self, host: &CapturedHost<'_>) -> Option<Vec<(CapturedPort, RedirectRule)>> {
-        if host.cluster_ips.is_empty() || self.0.len() < host.ports.len() {
+    /// Allocates listen addresses and redirect rules for the connections to a host's `addresses`. Returns `None` if
+    /// there are no addresses or too few ports remain.
+    pub(super) fn allocate(
+        &mut self,
+        host: &CapturedHost<'_>,
+        addresses: &[IpAddr],
+    ) -> Option<Vec<(CapturedPort, RedirectRule)>> {
+        if addresses.is_empty() || self.0.len() < host.ports.len() {
             return None;
         }
         let ports = host.captured_ports().zip(&mut self.0);
         let redirected = ports.flat_map(|(port, free)| {
-            host.cluster_ips.iter().map(move |address| {
+            addresses.iter().map(move |address| {
                 let loopback = match address {
                     IpAddr::V4(_) => port.listen_addr.ip(),
                     IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),

@@ -6,13 +6,39 @@ use crds::{
     settings::{MeshDefault, MeshMode},
 };
 
+/// How firmly a block closes its pods. Only the firmest blocks may permit plaintext, so that a policy cannot weaken
+/// another merely by having rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Strictness {
+    Permissive,
+    Rules,
+    DenyByDefault,
+    WrittenStrict,
+}
+
+impl Strictness {
+    pub(crate) fn of(mesh: &MeshSpec) -> Self {
+        let access = &mesh.access;
+        match (access.mode(), access.written_mode, access.default) {
+            (MeshMode::Permissive, ..) => Self::Permissive,
+            (MeshMode::Strict, None, MeshDefault::Allow) => Self::Rules,
+            (MeshMode::Strict, None, MeshDefault::Deny) => Self::DenyByDefault,
+            (MeshMode::Strict, Some(_), _) => Self::WrittenStrict,
+        }
+    }
+}
+
 /// Returns the mesh with the strictest mode and default, and with the `allow` rules and namespaces of all
-/// blocks. A Permissive block cannot add the fields that permit plaintext to a Strict mesh.
+/// blocks. The fields that permit plaintext come only from the blocks with the highest [`Strictness`].
 pub(crate) fn merge_meshes<'a>(blocks: impl Iterator<Item = &'a MeshSpec> + Clone) -> MeshSpec {
     let mut merged = MeshSpec::default();
-    if blocks.clone().any(|block| block.access.mode == MeshMode::Strict) {
-        merged.access.mode = MeshMode::Strict;
-    }
+    let Some(strictest) = blocks.clone().map(Strictness::of).max() else { return merged };
+    merged.access.written_mode = match strictest {
+        Strictness::Permissive => {
+            blocks.clone().all(|block| block.access.allows_downgrade()).then_some(MeshMode::Permissive)
+        }
+        _ => Some(MeshMode::Strict),
+    };
     for block in blocks {
         if block.access.default == MeshDefault::Deny {
             merged.access.default = MeshDefault::Deny;
@@ -20,7 +46,7 @@ pub(crate) fn merge_meshes<'a>(blocks: impl Iterator<Item = &'a MeshSpec> + Clon
         let first_rule = merged.access.allow.len();
         merged.access.allow.extend_from_slice(&block.access.allow);
         add_missing(&mut merged.namespaces, &block.namespaces);
-        if block.access.mode == merged.access.mode {
+        if Strictness::of(block) == strictest {
             merged.access.open.extend_from_slice(&block.access.open);
             add_missing(&mut merged.exclude, &block.exclude);
             add_missing(&mut merged.skip_ports, &block.skip_ports);

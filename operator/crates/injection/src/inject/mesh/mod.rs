@@ -9,13 +9,15 @@ use std::{collections::BTreeMap, net::IpAddr};
 use crds::{
     mesh::MeshCapture,
     names::annotations,
-    policy::{CaptureMode, MeshSpec, SidecarPolicySpec},
-    settings::MeshMode,
+    policy::{MeshSpec, SidecarPolicySpec},
     units::IpNetwork,
 };
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::{members::MeshMember, merge::merge_meshes};
+pub(crate) use self::{
+    members::MeshMember,
+    merge::{Strictness, merge_meshes},
+};
 pub use self::{
     members::{can_be_meshed, has_tunneled_port, select_services},
     merge::extra_plaintext_fields,
@@ -43,7 +45,7 @@ pub struct PodMesh {
     /// The containers that can change the pod's redirect rules.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub network_admins: Vec<String>,
-    /// Why the pod is not meshed, or uses the hosts file although its policy sets `capture: Redirect`.
+    /// Why the pod does not have the capture that its policy asks for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// Whether more Services bypass the sidecar than [`annotations::NOT_INTERCEPTED_HOSTS`] lists.
@@ -97,14 +99,12 @@ impl PodMesh {
 
 /// Returns the capture that a policy requests for its pods, or `None` if it has no mesh.
 pub fn desired_capture(spec: &SidecarPolicySpec) -> Option<MeshCapture> {
-    spec.mesh.as_ref().map(|_| match spec.capture {
-        CaptureMode::HostsFile => MeshCapture::HostsFile,
-        CaptureMode::Redirect => MeshCapture::Transparent,
-    })
+    spec.mesh
+        .as_ref()
+        .map(|_| if spec.redirects() { MeshCapture::Transparent } else { MeshCapture::HostsFile })
 }
 
-/// Returns `true` if the policy's pods must reject plaintext, and therefore cannot fall back to the hosts file.
-pub(super) fn requires_redirect(spec: &SidecarPolicySpec) -> bool {
-    spec.capture == CaptureMode::Redirect
-        && spec.mesh.as_ref().is_some_and(|mesh| mesh.access.mode == MeshMode::Strict)
+/// Returns `true` if a pod that cannot join the policy's mesh is rejected.
+pub(super) fn requires_mesh(spec: &SidecarPolicySpec) -> bool {
+    spec.mesh.as_ref().is_some_and(|mesh| !mesh.access.allows_downgrade())
 }

@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use crds::{
     config::{Mesh, SidecarConfig},
     names,
-    policy::{CaptureMode, MeshSpec, SidecarPolicy},
-    settings::{MeshAccess, MeshDefault, MeshMode, MeshRulePort},
+    policy::{MeshSpec, SidecarPolicy},
+    settings::{MeshAccess, MeshMode, MeshRulePort},
     units::IpNetwork,
 };
 use kube::ResourceExt;
@@ -46,7 +46,7 @@ pub struct MeshWorkload {
 /// Returns `false` if [`mesh_warnings`] finds nothing for the policy, whatever its namespaces contain.
 pub(crate) fn can_have_warnings(policy: &SidecarPolicy) -> bool {
     policy.spec.mesh.as_ref().is_some_and(|mesh| {
-        has_rules(&mesh.access)
+        mesh.access.has_rules()
             || !mesh.access.open.is_empty()
             || !mesh.skip_ports.is_empty()
             || !mesh.skip_networks.is_empty()
@@ -62,28 +62,21 @@ pub fn mesh_warnings(policy: &SidecarPolicy, namespaces: &[MeshNamespace]) -> Ve
     let is_set = |condition: fn(&SidecarPolicy) -> bool| {
         condition(policy) || namespaces.iter().any(|namespace| any_combination(policy, namespace, condition))
     };
-    let mut access = mesh.access.clone();
-    if is_set(|policy: &SidecarPolicy| {
-        policy.spec.mesh.as_ref().is_some_and(|mesh| mesh.access.mode == MeshMode::Strict)
-    }) {
-        access.mode = MeshMode::Strict;
-    }
-    let enforces_rules = access.mode == MeshMode::Strict && has_rules(&access);
+    let enforces_rules = mesh.access.has_rules()
+        && is_set(|policy| {
+            policy.spec.mesh.as_ref().is_some_and(|mesh| mesh.access.mode() == MeshMode::Strict)
+        });
+    let access = mesh.access.clone();
     let config =
         SidecarConfig { mesh: Some(Mesh { access, services: Vec::new() }), ..SidecarConfig::default() };
     let mut warnings = find_ineffective_settings(&config);
-    if !policy.spec.combine && !is_set(|policy: &SidecarPolicy| policy.spec.capture == CaptureMode::Redirect)
-    {
+    if !policy.spec.combine && !is_set(|policy| policy.spec.redirects()) {
         check_hosts_file(mesh, enforces_rules, &mut warnings);
     }
     check_skipped_ports(mesh, &mut warnings);
     check_pod_networks(&mesh.access, namespaces, &mut warnings);
     ports::check_ports(&policy.spec, &mesh.access, namespaces, &mut warnings);
     warnings.into_iter().map(|warning| warning.with_path_prefix("spec")).collect()
-}
-
-fn has_rules(access: &MeshAccess) -> bool {
-    access.default == MeshDefault::Deny || !access.allow.is_empty()
 }
 
 /// Returns `true` if a workload gets `policy` in a combination that satisfies `condition`. Without workloads,

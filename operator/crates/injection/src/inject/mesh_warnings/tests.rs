@@ -103,17 +103,16 @@ fn rule_inside_another_has_no_effect() {
 
 #[test]
 fn mode_and_capture_may_come_from_combined_policy() {
-    let permissive = "default: Deny denies nothing in Permissive mode";
     for (other, expected) in [
-        ("{combine: true, capture: Redirect, mesh: {}}", permissive),
-        ("{combine: true, capture: Redirect, mesh: {mode: Strict}}", ""),
-        ("{combine: true, mesh: {mode: Strict}}", "any pod can bypass the rules"),
-        ("{combine: true, podSelector: {matchLabels: {app: other}}, mesh: {mode: Strict}}", permissive),
+        ("{capture: HostsFile, mesh: {}}", ""),
+        ("{mesh: {mode: Strict}}", ""),
+        ("{capture: HostsFile, mesh: {mode: Strict}}", "any pod can bypass the rules"),
+        ("{capture: HostsFile, podSelector: {matchLabels: {app: other}}, mesh: {mode: Strict}}", ""),
     ] {
         for workloads in [namespace().workloads, Vec::new()] {
             let policies = vec![Arc::new(policy("platform", other))];
             assert_warning(
-                "mesh: {default: Deny}",
+                "{capture: HostsFile, mesh: {mode: Permissive, default: Deny}}",
                 MeshNamespace { policies, workloads, ..namespace() },
                 expected,
             );

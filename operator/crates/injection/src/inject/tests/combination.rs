@@ -10,16 +10,23 @@ fn files(path: &str) -> Value {
 }
 
 #[test]
-fn mesh_joins_policy_that_it_would_hide() {
+fn mesh_joins_any_main_policy() {
     let mesh = json!({"mesh": {}});
     let store = json!({"kv": {}});
     let named = [("sidecar.io/policy", "b")];
     for (a, b, annotations, expected, warning) in [
         (&mesh, &store, &[][..], "b+a", ""),
         (&mesh, &mesh, &[], "a+b", ""),
-        (&store, &mesh, &[], "a", "leaves the mesh of policy b"),
-        (&mesh, &store, &named, "b", "leaves the mesh of policy a"),
-        (&json!({"mesh": {}, "priority": 1}), &mesh, &[], "a", "leaves the mesh of policy b"),
+        (&store, &mesh, &[], "a+b", ""),
+        (&mesh, &store, &named, "b+a", ""),
+        (&json!({"mesh": {}, "priority": 1}), &mesh, &[], "a+b", ""),
+        (
+            &store,
+            &json!({"mesh": {}, "kv": {}}),
+            &[],
+            "a+b",
+            "policy b also selects the pod but adds only its mesh",
+        ),
         (&json!({"mesh": {}, "kv": {}}), &store, &[], "a", "policy b also selects"),
         (&mesh, &json!({"injection": {"mode": "Container"}}), &[], "a", "policy b also selects"),
     ] {

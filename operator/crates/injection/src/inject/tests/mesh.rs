@@ -130,6 +130,14 @@ fn web_pod() -> Value {
     pod
 }
 
+fn hosts_file(mesh: Value) -> Value {
+    json!({"capture": "HostsFile", "mesh": mesh})
+}
+
+fn permissive() -> Value {
+    json!({"mesh": {"mode": "Permissive"}})
+}
+
 fn strict() -> Value {
     let open = json!([{"ports": [9090]}, {"to": ["other"], "ports": [1]}]);
     json!({"capture": "Redirect", "mesh": {"mode": "Strict", "open": open}})
@@ -162,7 +170,7 @@ fn add_container(pod: &mut Value, container: Value) {
 fn hosts_file_captures_selected_services() {
     let mesh = json!({"namespaces": ["pay", "private"], "exclude": ["legacy", "pay/old"]});
     let tcp = json!([{"name": "cart", "service": {"name": "cart", "port": 7070}}]);
-    let mut cluster = Cluster::new(json!({"mesh": mesh, "tcp": tcp}));
+    let mut cluster = Cluster::new(json!({"capture": "HostsFile", "mesh": mesh, "tcp": tcp}));
     for name in ["analytics/legacy", "pay/legacy", "pay/old", "private/db", "unlisted/db"] {
         cluster.add_simple_service(name, &[5432]);
     }
@@ -187,21 +195,30 @@ fn hosts_file_captures_selected_services() {
 
 #[test]
 fn port_clashes_share_one_warning() {
-    let mut cluster = Cluster::new(json!({"mesh": {}}));
+    let mut cluster = Cluster::new(hosts_file(json!({})));
     for name in ["a", "b", "c", "d"] {
         cluster.add_simple_service(&format!("analytics/{name}"), &[8080]);
     }
     let (pod, warnings) = cluster.admit(&web_pod());
-    let expected =
-        "without capture: Redirect, these calls bypass the mesh: a:8080, b:8080, c:8080 and 1 more";
+    let expected = "with capture: HostsFile, these calls bypass the mesh: a:8080, b:8080, c:8080 and 1 more";
     assert_eq!(warnings, [expected]);
     assert_eq!(bypassed(&pod)[3], ("d:8080".to_owned(), SkipReason::PortInUse));
     assert!(!cluster.is_outdated(&pod));
 }
 
 #[test]
+fn metrics_port_clashes_like_any_other() {
+    let mut cluster = Cluster::new(hosts_file(json!({})));
+    let ports = json!([{"name": "http", "port": 81}, {"name": "metrics", "port": 8080}]);
+    cluster.add_service("analytics/api", json!({"selector": {"app": "api"}, "ports": ports}));
+    let (pod, _) = cluster.admit(&web_pod());
+    assert_eq!(bypassed(&pod), [("api:8080".to_owned(), SkipReason::PortInUse)]);
+    assert!(!pod["spec"]["hostAliases"].to_string().contains("api"));
+}
+
+#[test]
 fn hosts_file_has_limited_size() {
-    let mut cluster = Cluster::new(json!({"mesh": {}}));
+    let mut cluster = Cluster::new(hosts_file(json!({})));
     (0..600).for_each(|index| cluster.add_simple_service(&format!("analytics/s{index}"), &[81]));
     let (pod, _) = cluster.admit(&web_pod());
     assert_eq!(env(&pod, "SIDECAR_CAPTURED").unwrap().split(',').count(), 256);
@@ -211,7 +228,7 @@ fn hosts_file_has_limited_size() {
 
 #[test]
 fn redirect_needs_no_services() {
-    let (pod, warnings) = Cluster::new(json!({"capture": "Redirect", "mesh": {}})).admit(&web_pod());
+    let (pod, warnings) = Cluster::new(json!({"mesh": {}})).admit(&web_pod());
     assert_eq!(warnings, [""; 0]);
     assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --all-tcp --inbound");
     assert_eq!(env(&pod, "SIDECAR_PORT_NAMES"), Some("http=8080"));
@@ -263,11 +280,11 @@ fn sidecars_group_is_reserved() {
         assert!(
             cluster.denial(original).contains(&format!("container {name} runs with the sidecar's group"))
         );
-        let (pod, warnings) = Cluster::new(json!({"capture": "Redirect", "mesh": {}})).admit(original);
+        let (pod, warnings) = Cluster::new(permissive()).admit(original);
         assert!(matches!(&warnings[..], [warning] if warning.contains("runAsGroup")), "{warnings:?}");
         assert_eq!(record(&pod).exempt, [name]);
     }
-    assert_eq!(Cluster::new(json!({"mesh": {"mode": "Strict"}})).admit(&inherited).1, [""; 0]);
+    assert_eq!(Cluster::new(hosts_file(json!({"mode": "Strict"}))).admit(&inherited).1, [""; 0]);
     inherited["spec"]["containers"][0]["securityContext"] = json!({"runAsGroup": 1});
     assert_eq!(cluster.admit(&inherited).1, [""; 0]);
 }
@@ -303,17 +320,16 @@ fn pod_with_unknown_capture_is_meshed_but_outdated() {
 
 #[test]
 fn restricted_namespace_needs_node_agent() {
-    let mut permissive =
-        Cluster { is_restricted: true, ..Cluster::new(json!({"capture": "Redirect", "mesh": {}})) };
-    let (pod, warnings) = permissive.admit(&web_pod());
-    assert!(matches!(&warnings[..], [warning] if warning.contains("using the hosts file")), "{warnings:?}");
+    let restricted = |spec| Cluster { is_restricted: true, ..Cluster::new(spec) };
+    for spec in [permissive(), json!({"mesh": {}}), strict()] {
+        let denial = restricted(spec).denial(&web_pod());
+        let names_ways_out = ["forbids NET_ADMIN", "nodeAgent.enabled", "capture: HostsFile"];
+        assert!(names_ways_out.iter().all(|text| denial.contains(text)), "{denial}");
+    }
+    let (pod, _) = restricted(hosts_file(json!({}))).admit(&web_pod());
     assert_eq!(record(&pod).capture, Some(MeshCapture::HostsFile));
-    assert!(!permissive.is_outdated(&pod), "a new pod would be no different");
-    permissive.settings.node_agent = true;
-    assert!(permissive.is_outdated(&pod));
 
-    let mut cluster = Cluster { is_restricted: true, ..Cluster::new(strict()) };
-    assert!(cluster.denial(&web_pod()).contains("forbids NET_ADMIN"));
+    let mut cluster = restricted(strict());
     cluster.settings.node_agent = true;
     let (pod, _) = cluster.admit(&web_pod());
     assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --wait --all-tcp --inbound");
@@ -374,7 +390,7 @@ fn unsuitable_pod_is_not_meshed() {
         (with_container(json!({"name": "a", "ports": [{"containerPort": 15472}]})), "port 15472"),
         (with_container(json!({"name": "a", "ports": [{"containerPort": 15473}]})), "port 15473"),
     ] {
-        let cluster = Cluster::new(json!({"capture": "Redirect", "mesh": {}}));
+        let cluster = Cluster::new(permissive());
         let (pod, warnings) = cluster.admit(&original);
         assert!(
             matches!(&warnings[..], [warning] if warning.contains(reason) && warning.len() <= 120),
@@ -382,7 +398,9 @@ fn unsuitable_pod_is_not_meshed() {
         );
         assert_eq!((env(&pod, "SIDECAR_MESH"), record(&pod).capture), (None, None));
         assert!(!cluster.is_outdated(&pod));
-        assert!(Cluster::new(strict()).denial(&original).contains(reason));
+        for spec in [strict(), json!({"mesh": {}}), hosts_file(json!({}))] {
+            assert!(Cluster::new(spec).denial(&original).contains(reason));
+        }
     }
 }
 
@@ -393,7 +411,7 @@ fn proxy_added_by_later_webhook_removes_mesh() {
         add_container(&mut pod, json!({"name": "istio-proxy"}));
         pod
     };
-    let cluster = Cluster::new(json!({"capture": "Redirect", "mesh": {}}));
+    let cluster = Cluster::new(permissive());
     let (pod, warnings) = cluster.admit(&add_proxy(&cluster));
     assert!(warnings[0].contains("another mesh"), "{warnings:?}");
     assert_eq!(
@@ -420,7 +438,7 @@ fn sidecar_moves_ahead_of_init_container_that_may_need_it() {
     let tcp = json!([{"name": "cart", "service": {"name": "cart", "port": 7070}}]);
     for (spec, expected) in [
         (strict(), "sidecar-redirect sidecar vault"),
-        (json!({"mesh": {}}), "sidecar vault"),
+        (hosts_file(json!({})), "sidecar vault"),
         (json!({"tcp": tcp}), "sidecar vault"),
         (json!({}), "vault sidecar"),
     ] {
@@ -444,7 +462,7 @@ fn container_that_sidecar_may_need_stays_first_with_warning() {
 
 #[test]
 fn restored_pod_keeps_missing_services() {
-    let mut cluster = Cluster::new(json!({"mesh": {}}));
+    let mut cluster = Cluster::new(hosts_file(json!({})));
     let (pod, _) = cluster.admit(&web_pod());
     cluster.services.clear();
     assert_eq!(cluster.admit(&pod).0, pod);
@@ -452,8 +470,8 @@ fn restored_pod_keeps_missing_services() {
 
 #[test]
 fn webhook_completes_offline_injection() {
-    let cluster = Cluster::new(json!({"mesh": {}}));
-    let offline = Cluster { services: BTreeMap::new(), ..Cluster::new(json!({"mesh": {}})) };
+    let cluster = Cluster::new(hosts_file(json!({})));
+    let offline = Cluster { services: BTreeMap::new(), ..Cluster::new(hosts_file(json!({}))) };
     let (pod, _) = cluster.admit(&offline.admit(&web_pod()).0);
     assert_eq!(pod["spec"]["hostAliases"].as_array().unwrap().len(), 2);
     assert_eq!(env(&pod, "SIDECAR_MESH_PORTS"), Some("8080=web:80"));
@@ -463,7 +481,7 @@ fn webhook_completes_offline_injection() {
 #[test]
 fn injected_manifest_cannot_skip_capture() {
     let cluster = Cluster::new(strict());
-    let older = Cluster::new(json!({"mesh": {}})).admit(&web_pod()).0;
+    let older = Cluster::new(hosts_file(json!({}))).admit(&web_pod()).0;
     let mut edited = cluster.admit(&web_pod()).0;
     edited["spec"]["initContainers"].as_array_mut().unwrap().remove(0);
     for manifest in [older, edited] {
@@ -518,11 +536,11 @@ fn only_fixed_settings_make_pods_outdated() {
         spec
     };
     for (before, after, expected) in [
-        (json!({}), json!({"mesh": {}}), true),
-        (json!({"mesh": {}}), json!({}), true),
-        (json!({"mesh": {}}), json!({"capture": "Redirect", "mesh": {}}), true),
-        (json!({"mesh": {}}), json!({"mesh": {"mode": "Strict", "open": [{"ports": [1]}]}}), false),
-        (json!({"mesh": {"exclude": ["cart"]}}), json!({"mesh": {}}), true),
+        (json!({}), hosts_file(json!({})), true),
+        (hosts_file(json!({})), json!({}), true),
+        (hosts_file(json!({})), json!({"capture": "Redirect", "mesh": {}}), true),
+        (hosts_file(json!({})), hosts_file(json!({"mode": "Strict", "open": [{"ports": [1]}]})), false),
+        (hosts_file(json!({"exclude": ["cart"]})), hosts_file(json!({})), true),
         (strict(), edit("mode", json!("Permissive")), false),
         (strict(), edit("open", json!([])), false),
         (strict(), edit("skipPorts", json!([25])), true),
@@ -537,7 +555,7 @@ fn only_fixed_settings_make_pods_outdated() {
 
 #[test]
 fn new_service_outdates_only_hosts_file() {
-    for (spec, expected) in [(json!({"mesh": {}}), true), (strict(), false), (json!({}), false)] {
+    for (spec, expected) in [(hosts_file(json!({})), true), (strict(), false), (json!({}), false)] {
         for service in ["analytics/new", "analytics/cart"] {
             let mut cluster = Cluster::new(spec.clone());
             let (pod, _) = cluster.admit(&web_pod());
@@ -589,7 +607,7 @@ fn rewrites_probes_of_redirected_ports() {
     assert!(!env(&pod, "SIDECAR_PROBES").unwrap().contains('$'));
     assert_eq!(without_sidecar(&pod), probed_pod());
 
-    let (pod, _) = Cluster::new(json!({"mesh": {}})).admit(&probed_pod());
+    let (pod, _) = Cluster::new(hosts_file(json!({}))).admit(&probed_pod());
     assert_eq!(pod["spec"]["containers"], probed_pod()["spec"]["containers"], "nothing is redirected");
 }
 

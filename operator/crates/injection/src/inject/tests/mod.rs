@@ -14,6 +14,7 @@ mod overrides;
 mod pod_copy;
 mod pod_profile;
 mod properties;
+mod protection;
 mod proxy;
 mod requirements;
 mod s3;

@@ -152,3 +152,19 @@ fn omits_listener_with_duplicate_or_unknown_capture() {
             .starts_with("listener b is omitted, because another listener already captures db.shop.svc")
     );
 }
+
+#[test]
+fn unresolved_listener_with_tls_keeps_its_ports() {
+    let index = Index::default();
+    testing::add_service(&index, "shop", "db", &[("sql", 5432), ("admin", 81), ("metrics", 9090)]);
+    let metrics = json!({"name": "b", "service": {"name": "db", "port": "metrics"}});
+    let listener = json!({"name": "a", "service": {"name": "db"}, "backendTls": {}});
+    let ResolvedPolicy { config, problems, .. } = resolve_tcp_listeners(&index, json!([listener, metrics]));
+    assert!(
+        problems.iter().all(|problem| problem.reason == "PortNotFound") && !problems.is_empty(),
+        "{problems:?}"
+    );
+    let ports: Vec<_> =
+        config.tcp.iter().map(|listener| (listener.port, listener.names.target_ports.clone())).collect();
+    assert_eq!(ports, [(Some(5432), vec![81]), (Some(9090), Vec::new())]);
+}

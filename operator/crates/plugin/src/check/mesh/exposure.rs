@@ -3,7 +3,6 @@
 use crds::{
     mesh::MeshCapture,
     names::{ADMIN_PORT, MESH_TUNNEL_PORT},
-    policy::CaptureMode,
 };
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::ResourceExt;
@@ -58,7 +57,7 @@ pub(super) fn check_exposed_ports(
 /// Returns `true` if the pod rejects all plaintext to `port`, or will once it is recreated.
 pub(super) fn is_closed(pod: &SurveyedPod, port: u16) -> bool {
     let redirects = pod.mesh.capture.is_some_and(MeshCapture::redirects)
-        || pod.policy.as_ref().is_some_and(|policy| policy.spec.capture == CaptureMode::Redirect);
+        || pod.policy.as_ref().is_some_and(|policy| policy.spec.redirects());
     let is_skipped = pod.mesh_spec().is_some_and(|mesh| mesh.skip_ports.contains(&port))
         && (pod.mesh.capture != Some(MeshCapture::Transparent) || pod.mesh.skip_ports.contains(&port));
     redirects

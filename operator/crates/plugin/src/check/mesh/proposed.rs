@@ -141,7 +141,7 @@ fn check_removal(policy: &SidecarPolicy, inputs: &PredictionInputs, pods: &[Chec
         let meshes: Vec<_> = used.filter_map(|used| Some((used, used.spec.mesh.as_ref()?))).collect();
         match meshes[..] {
             [(only, mesh)] if only.metadata.name == policy.metadata.name => {
-                was_strict |= mesh.access.mode == MeshMode::Strict;
+                was_strict |= mesh.access.mode() == MeshMode::Strict;
             }
             [] if !inputs.has_all_policies => {}
             _ => continue,
@@ -187,7 +187,7 @@ impl NamespaceCheck<'_> {
     async fn run(&self, pods: Vec<&CheckedPod>) -> (Vec<Finding>, MeshNamespace) {
         let mut problems = self.check_namespaces().await;
         problems.extend(self.check_excluded_services());
-        if self.mesh.access.mode == MeshMode::Strict {
+        if self.mesh.access.mode() == MeshMode::Strict {
             problems.extend(self.check_unmeshed_pods(&pods));
         }
         let (findings, survey) = self.check_meshed_pods().await;
@@ -242,7 +242,7 @@ impl NamespaceCheck<'_> {
         let mut problems = Vec::new();
         if !own.is_empty() {
             let text = format!(
-                "Strict mode would break the calls of pod {}, which is not meshed: apply the mesh in Permissive mode \
+                "Strict mode would break the calls of pod {}, which is not meshed: apply the mesh with mode: Permissive \
                  and restart the pods first",
                 name_pods(&own)
             );

@@ -10,15 +10,12 @@ use std::{
 
 use crds::{
     names::{self, ADMIN_PORT, KV_PEERS_PORT, MESH_TUNNEL_PORT, labels},
-    policy::{CaptureMode, MeshSpec, SidecarPolicy},
+    policy::{MeshSpec, SidecarPolicy},
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kube::{Client, ResourceExt};
 use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
-use operator_injection::{
-    index::PolicyList,
-    inject::select::{is_mesh_only, selector_matches},
-};
+use operator_injection::{index::PolicyList, inject::select::selector_matches};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -182,7 +179,7 @@ impl NetworkPolicySuggestion {
         self.warnings.extend(
             networks.map(|network| format!("plaintext from {network}, which mesh.allow admits: add a rule")),
         );
-        if policy.spec.capture == CaptureMode::Redirect {
+        if policy.spec.redirects() {
             self.warnings.push(
                 "tunnels to the application's ports. With capture: Redirect, Strict mode needs none of these"
                     .to_owned(),
@@ -205,7 +202,7 @@ fn injected_pod_selector(policy: &SidecarPolicy, partners: &BTreeSet<&str>) -> L
         selector.match_expressions.get_or_insert_default().push(exists);
         return selector;
     }
-    if is_mesh_only(policy) && !partners.is_empty() {
+    if !partners.is_empty() {
         let values = Some(partners.iter().map(|name| names::policy_label(name)).collect());
         let any_of = LabelSelectorRequirement { key, operator: "In".to_owned(), values };
         selector.match_expressions.get_or_insert_default().push(any_of);

@@ -402,13 +402,8 @@ fn container_added_later_keeps_its_port() {
         json!([{"ip": "10.0.0.9", "hostnames": ["own"]}, {"ip": "127.80.0.1", "hostnames": ["printer"]}]);
     let (mut pod, _) =
         inject_pod(&pod(json!({"hostAliases": user_aliases})), &policy, PlatformInfo::UNCONSTRAINED);
-    let added = json!({"name": "late", "image": "late:1", "ports": [{"containerPort": 9090}]});
+    let added = json!({"name": "late", "image": "late:1", "ports": [{"containerPort": 80}]});
     pod["spec"]["containers"].as_array_mut().unwrap().push(added);
-    let (mut pod, _) = inject_pod(&pod, &policy, PlatformInfo::UNCONSTRAINED);
-    let without_metrics = "127.80.0.1:80=backend.analytics.svc.cluster.local,127.80.0.3:5432=db.example.com";
-    assert_eq!(capture_env(&pod), Some(without_metrics));
-    assert_eq!(pod["metadata"]["annotations"][annotations::SHARED_PORTS], "9090");
-    pod["spec"]["containers"][1]["ports"] = json!([{"containerPort": 80}]);
     let (pod, _) = inject_pod(&pod, &policy, PlatformInfo::UNCONSTRAINED);
     assert_eq!(capture_env(&pod), Some("127.80.0.3:5432=db.example.com"));
     let db = json!({"ip": "127.80.0.3", "hostnames": ["db.example.com"]});
@@ -435,7 +430,7 @@ fn hash_covers_names_but_not_service_ports() {
     let db = json!({"name": "b", "hostnames": ["db.example.com"], "port": 80});
     assert_ne!(hash(json!([backend(80)])), hash(json!([backend(80), db])));
     let mut redirecting = SidecarPolicy::clone(&capturing_policy(json!([backend(80)]), json!([])));
-    redirecting.spec.capture = CaptureMode::Redirect;
+    redirecting.spec.capture = Some(CaptureMode::Redirect);
     let (redirected, _) = inject_pod(&pod(json!({})), &Arc::new(redirecting), PlatformInfo::UNCONSTRAINED);
     assert_ne!(
         hash(json!([backend(80)])),
@@ -470,13 +465,11 @@ fn restored_pod_gets_sysctl_while_service_is_missing() {
 }
 
 #[test]
-fn shared_metrics_port_leaves_other_ports_captured() {
+fn shared_metrics_port_is_a_conflict() {
     let policy =
         capturing_policy(json!([{"name": "a", "service": {"name": "backend", "port": 80}}]), json!([]));
     let spec = json!({"containers": [{"name": "web", "image": "web:1", "ports": [{"containerPort": 9090}]}]});
     let (pod, warnings) = inject_pod(&pod(spec), &policy, PlatformInfo::UNCONSTRAINED);
-    let captured = &pod["metadata"]["annotations"][annotations::INTERCEPTED_PORTS];
-    assert_eq!(captured, "127.80.0.1:80=backend.analytics.svc.cluster.local");
-    assert!(warnings[0].starts_with("backend:9090 reaches this pod itself"), "{warnings:?}");
-    assert_eq!(pod["metadata"]["annotations"][annotations::SHARED_PORTS], "9090");
+    assert_eq!((capture_env(&pod), &pod["spec"]["hostAliases"]), (None, &Value::Null));
+    assert!(warnings[0].starts_with("backend:9090 is called directly"), "{warnings:?}");
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use crds::policy::SidecarPolicy;
 use serde_json::{Value, json};
 
-use super::{super::names::captured_service_ports, apply_decision, capture_env, capturing_policy, pod};
+use super::{apply_decision, capture_env, capturing_policy, pod};
 use crate::{
     index::{Index, ObjectKey, testing},
-    inject::{InjectRequest, InjectSettings, PlatformInfo, inject},
+    inject::{InjectDecision, InjectRequest, InjectSettings, PlatformInfo, inject},
 };
 
 const SERVICE_FQDN: &str = "db.analytics.svc.cluster.local";
@@ -30,6 +30,12 @@ fn policy(uses_tls: bool) -> Arc<SidecarPolicy> {
 
 /// Returns the captured ports and the warnings for a pod whose application listens on `app_port`.
 fn capture(index: &Index, uses_tls: bool, app_port: u16) -> (String, Vec<String>) {
+    let (pod, decision) = decide(index, uses_tls, app_port);
+    let (pod, warnings) = apply_decision(&pod, decision);
+    (capture_env(&pod).unwrap_or_default().replace(SERVICE_FQDN, "db"), warnings)
+}
+
+fn decide(index: &Index, uses_tls: bool, app_port: u16) -> (Value, InjectDecision) {
     let pod = pod(
         json!({"containers": [{"name": "app", "image": "app:1", "ports": [{"containerPort": app_port}]}]}),
     );
@@ -42,9 +48,8 @@ fn capture(index: &Index, uses_tls: bool, app_port: u16) -> (String, Vec<String>
         services: index,
     };
     let settings = InjectSettings::new("sidecar:test", "sidecar-system");
-    let (pod, warnings) =
-        apply_decision(&pod, inject(&request, &[policy(uses_tls)], PlatformInfo::UNCONSTRAINED, &settings));
-    (capture_env(&pod).unwrap_or_default().replace(SERVICE_FQDN, "db"), warnings)
+    let decision = inject(&request, &[policy(uses_tls)], PlatformInfo::UNCONSTRAINED, &settings);
+    (pod, decision)
 }
 
 #[test]
@@ -78,24 +83,22 @@ fn target_port_conflict_skips_name() {
 }
 
 #[test]
-fn target_port_conflict_keeps_tls_name() {
-    let index = index_with_headless_service(&json!(8443));
-    let (ports, warnings) = capture(&index, true, 8443);
-    assert_eq!(ports, "127.80.0.1:80=db");
-    assert!(warnings[0].starts_with("db:8443 reaches this pod itself"), "{warnings:?}");
-    let required = captured_service_ports(&policy(true).spec, "analytics", &index, "cluster.local");
-    assert_eq!(Vec::from_iter(required.iter().map(|port| port.port)), [80], "the pod is not outdated");
+fn conflict_rejects_pod_that_cannot_redirect_tls_name() {
+    for port in [80, 8443] {
+        // The index knows no namespace, and so none that allows NET_ADMIN.
+        let (_, decision) = decide(&index_with_headless_service(&json!(8443)), true, port);
+        let InjectDecision::Deny { error } = decision else { panic!("{decision:?}") };
+        let message = error.to_string();
+        assert!(
+            message.contains(&format!("uses port {port} too")) && message.contains("node agent"),
+            "{message}"
+        );
+    }
 }
 
 #[test]
-fn skipped_tls_name_warns() {
-    let (_, warnings) = capture(&index_with_headless_service(&json!(8443)), true, 80);
-    assert!(
-        warnings[0].ends_with(
-            "uses port 80 too, so no port of db is captured; its calls bypass the TLS of the policy"
-        ),
-        "{warnings:?}"
-    );
+fn tls_name_is_captured_before_its_service_exists() {
+    assert_eq!(capture(&Index::default(), true, 1234).0, "127.80.0.1:80=db");
 }
 
 #[test]

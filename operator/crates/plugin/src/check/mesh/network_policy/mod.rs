@@ -82,7 +82,7 @@ impl SideCheck<'_> {
             {
                 (
                     "blocks",
-                    "so meshed calls fail in Strict mode. In Permissive mode, they fail between running pods that have \
+                    "so meshed calls fail. With mode: Permissive, they fail between running pods that have \
                   used a tunnel, and are otherwise plaintext: add the port to the rule, or recreate the pods with \
                   capture: Redirect, which does not need it",
                 )
