@@ -135,7 +135,7 @@ fn tls_policy(ns: &Namespace) -> Value {
 
 fn tls_service() -> Value {
     let mut service = protocols_service("api", "api");
-    service["spec"]["ports"] = json!([{"name": "http", "port": HTTP_PORT, "targetPort": TLS_PORT}]);
+    service["spec"]["ports"] = json!([{"name": "http", "port": HTTP_PORT, "targetPort": TLS_PORT}, {"name": "metrics", "port": METRICS_PORT}]);
     service
 }
 
@@ -158,6 +158,11 @@ async fn port_conflict_does_not_bypass_tls() -> Result<()> {
                 "{host} did not get TLS: {response}"
             );
         }
+        let metrics = wait_until_served(ns, "web", &[format!("http://api:{METRICS_PORT}/")], "").await?;
+        ensure!(
+            metrics.values().flatten().all(|body| body.starts_with("api-")),
+            "the caller answered: {metrics:?}"
+        );
 
         ns.with_extra_namespace(&[(labels::POD_SECURITY, "baseline")], async |baseline| {
             baseline.apply(&[tls_service()]).await?;

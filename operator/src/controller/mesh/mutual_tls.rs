@@ -244,7 +244,8 @@ fn describe_overridden_pods(policy: &ObjectKey, mesh: &MeshSpec, pods: &[MeshPod
         }
         let preceding = pod.effective.blocks.iter().take_while(|block| block.policy != policy.name);
         preceding.filter(|block| [mesh.access.mode(), block.spec.access.mode()] == [MeshMode::Strict; 2]).find_map(|block| {
-            let field = *extra_plaintext_fields(&block.spec, mesh).first()?;
+            let applied = extra_plaintext_fields(&pod.effective.spec, mesh);
+            let field = extra_plaintext_fields(&block.spec, mesh).into_iter().find(|field| applied.contains(field))?;
             Some(format!(
                 "in pod {name}, {field} of policy {} permits more plaintext: remove it there, or add it to this policy",
                 block.policy

@@ -15,7 +15,6 @@ use super::{
     combine_settings::{KV_SETTING, PolicyConflict, SettingsMerger},
     kv_group,
     mesh::{Strictness, extra_plaintext_fields, merge_meshes},
-    select::adds_only_mesh,
 };
 
 /// Several policies merged into one. Its name lists all of them.
@@ -27,6 +26,11 @@ pub(crate) struct CombinedPolicy {
     /// The added policy that provides each other setting, such as `kv`.
     pub setting_owners: BTreeMap<String, String>,
     pub conflicts: Vec<PolicyConflict>,
+}
+
+/// Returns `true` if the pods that have another main policy get this one's `mesh` and `capture`, and nothing else.
+pub fn adds_only_mesh(policy: &SidecarPolicy) -> bool {
+    policy.spec.mesh.is_some() && !policy.spec.combine
 }
 
 /// Merges `additions` into the main policy, in order.

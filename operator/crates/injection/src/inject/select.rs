@@ -11,6 +11,7 @@ use crds::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kube::ResourceExt;
 
+pub use super::combine::adds_only_mesh;
 use super::{
     combine::{CombinedPolicy, combine},
     combine_settings::PolicyConflict,
@@ -88,11 +89,6 @@ fn choose_main_policy<'a>(ranked: &[&'a Arc<SidecarPolicy>]) -> Option<&'a Arc<S
         is_mesh_only(winner) && !other.spec.combine && !is_mesh_only(other) && can_join(winner, other)
     });
     Some(hidden.copied().unwrap_or(winner))
-}
-
-/// Returns `true` if the pods that have another main policy get this one's `mesh` and `capture`, and nothing else.
-pub fn adds_only_mesh(policy: &SidecarPolicy) -> bool {
-    policy.spec.mesh.is_some() && !policy.spec.combine
 }
 
 /// Returns `true` if the policy configures nothing but `mesh` and `capture`.

@@ -287,7 +287,7 @@ spec:
         let results = check_text(&[SERVICE, &policy, &client].concat()).await;
         for (severity, part) in [
             (Severity::Note, "own port 80 bypasses the mutual TLS"),
-            (Severity::Error, "to web:80, but this pod would send them in plaintext"),
+            (Severity::Error, "to web, but this pod would send them in plaintext"),
         ] {
             assert!(
                 results.iter().any(|(other, text)| *other == severity && text.contains(part)),

@@ -54,10 +54,9 @@ type FileFingerprint = Option<(u64, u64, u64, i64, i64)>;
 
 impl Default for SystemDns {
     fn default() -> Self {
-        // Exclude only the addresses of ports that are captured through `/etc/hosts`. Ports that firewall
-        // rules redirect have no entries there.
-        let excluded = captured::pod_ports().iter().filter(|port| !port.is_redirected());
-        let excluded = excluded.map(|port| port.listen_addr.ip()).collect();
+        let excluded = captured::pod_ports().iter().map(|port| port.listen_addr.ip());
+        // A redirected name may have an entry too, but never with `::1`, which is also `localhost`.
+        let excluded = excluded.filter(IpAddr::is_ipv4).collect();
         Self::from_files("/etc/hosts".into(), "/etc/resolv.conf".into(), 53).with_excluded_addresses(excluded)
     }
 }

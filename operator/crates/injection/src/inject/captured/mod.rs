@@ -207,7 +207,8 @@ impl HostCapturePlan {
                     let is_tolerated = blockers.own_service(name).is_some()
                         || is_awaited && plan.keeps_previous_capture(pod);
                     if !is_tolerated {
-                        plan.tls_bypass.get_or_insert((skipped.clone(), tls_remedy(skipped.reason, spec)));
+                        let bypassed = BypassedHostname { name: name.short_name.clone(), ..skipped.clone() };
+                        plan.tls_bypass.get_or_insert((bypassed, tls_remedy(skipped.reason, spec)));
                     }
                     skipped.why.push_str(TLS_BYPASS_WARNING_SUFFIX);
                 }

@@ -192,7 +192,7 @@ impl Case {
         let pod = match self.admit(saved.as_ref().unwrap_or(&self.pod), &policies) {
             Ok(pod) => pod,
             Err(error) => {
-                let is_blamed_on_tls = error.contains("adds TLS to the calls to api:");
+                let is_blamed_on_tls = error.contains("adds TLS to the calls to api,");
                 return assert!(
                     !(self.is_server() && is_blamed_on_tls),
                     "the Service's own pod is rejected: {error}"
