@@ -5237,7 +5237,8 @@ spec:
                     x-kubernetes-list-type: set
                   mode:
                     description: Strict enforces `allow`, rejects plaintext callers
-                      and never sends plaintext to the mesh's Services.
+                      and never sends plaintext to the mesh's Services. Defaults to
+                      Strict with rules.
                     enum:
                     - Permissive
                     - Strict
@@ -13506,7 +13507,8 @@ spec:
                     x-kubernetes-list-type: set
                   mode:
                     description: Strict enforces `allow`, rejects plaintext callers
-                      and never sends plaintext to the mesh's Services.
+                      and never sends plaintext to the mesh's Services. Defaults to
+                      Strict with rules.
                     enum:
                     - Permissive
                     - Strict

@@ -4969,7 +4969,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   mode:
-                    description: Strict enforces `allow`, rejects plaintext callers and never sends plaintext to the mesh's Services.
+                    description: Strict enforces `allow`, rejects plaintext callers and never sends plaintext to the mesh's Services. Defaults to Strict with rules.
                     enum:
                     - Permissive
                     - Strict

@@ -29,9 +29,9 @@ const ANY_ACCOUNT: &str = "*";
 #[serde(rename_all = "camelCase", default)]
 pub struct MeshAccess {
     /// Strict enforces `allow`, rejects plaintext callers and never sends plaintext to the mesh's Services.
-    /// Permissive only counts the calls that `allow` would deny, and sends plaintext if a tunnel fails. Without a
-    /// mode, `allow` or `default: Deny` means Strict. Without those too, every caller is served, but a meshed pod
-    /// is never called in plaintext.
+    /// Permissive only counts the calls that `allow` would deny, and sends plaintext if a tunnel fails. Defaults to
+    /// Strict with rules. Without a mode, `allow` and `default: Deny`, every caller is served, but a meshed pod is
+    /// never called in plaintext.
     #[serde(rename = "mode", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "MeshMode")]
     pub written_mode: Option<MeshMode>,

@@ -171,21 +171,22 @@ fn examples_have_no_warnings() -> Result<()> {
 
 #[tokio::test]
 async fn status_and_live_check_report_warnings() -> Result<()> {
+    // A mesh gets the hosts file only if the namespace's other meshes ask for it too.
+    let (alone, others): (Vec<_>, Vec<_>) =
+        load_cases(&["both", "policy"])?.into_iter().partition(|case| case.spec["capture"] == "HostsFile");
+    for cases in alone.chunks(1).chain([&others[..]]) {
+        check_warnings_in_one_namespace(cases).await?;
+    }
+    Ok(())
+}
+
+async fn check_warnings_in_one_namespace(cases: &[Case]) -> Result<()> {
     let (server, client) = cluster_with_controller().await?;
     let cluster = Cluster::for_api_server(server).await?;
     let namespace = server.create_namespace("ineffective").await?;
     let policies = Api::namespaced(client, &namespace);
-    let cases = load_cases(&["both", "policy"])?;
     let named = || cases.iter().enumerate().map(|(index, case)| (format!("case-{index}"), case));
-    let to_manifest = |(name, case): (String, &Case)| {
-        let mut spec = case.spec.clone();
-        // Meshes that select the same pods are merged.
-        if spec["mesh"].is_object() {
-            spec["podSelector"] = json!({"matchLabels": {"app": name}});
-        }
-        policy(&name, &spec)
-    };
-    let manifests: Vec<String> = named().map(to_manifest).collect();
+    let manifests: Vec<String> = named().map(|(name, case)| policy(&name, &case.spec)).collect();
     cluster
         .kubectl(&["-n", &namespace, "create", "-f", "-"], &manifests.join("\n"))
         .await?

@@ -157,8 +157,8 @@ fn mesh_is_checked_for_pods_that_would_get_it() -> Result<()> {
     let release = |pinned: &str| {
         deployment(&format!("{OPT_IN}, sidecar.io/policy: {pinned}"))
             + &service("web", "port: 8080").replace("{selector", "{type: LoadBalancer, selector")
-            + &policy("v1", "podSelector: {matchLabels: {pinned: only}}, kv: {}, mesh: {}")
-            + &policy("v2", "podSelector: {matchLabels: {pinned: only}}, kv: {}, mesh: {mode: Strict}")
+            + &policy("v1", "kv: {}, mesh: {}").replace("app: web", "pinned: only")
+            + &policy("v2", "kv: {}, mesh: {mode: Strict}").replace("app: web", "pinned: only")
     };
     assert_findings(&[
         (release("v1"), String::new(), vec![("ok", "v2 is valid")]),
