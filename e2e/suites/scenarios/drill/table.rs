@@ -574,7 +574,10 @@ pub(super) fn restricted_namespace() -> Row {
             LabelNamespace("pod-security.kubernetes.io/enforce=restricted"),
             Apply(with_injection_enabled(client(CALL_CART))),
         ],
-        diagnosis: Some(Diagnosis { words: &["NET_ADMIN"], ..Diagnosis::error(&[PodsRejected], WEB) }),
+        diagnosis: Some(Diagnosis {
+            words: &["node agent", "hostsfile", "rejects no plaintext"],
+            ..Diagnosis::error(&[PodsRejected], WEB)
+        }),
         fix: vec![InstallNodeAgent, Restart(CLIENT), WaitUntilServed],
         ..Row::default()
     }

@@ -112,8 +112,13 @@ impl SidecarReport {
 
 /// Replaces control characters with spaces and truncates the text.
 pub fn sanitize(text: &str) -> String {
+    sanitize_within(text, MAX_REASON_CHARS)
+}
+
+/// Like [`sanitize`], with another limit on the length.
+pub fn sanitize_within(text: &str, max_chars: usize) -> String {
     let plain = text.chars().map(|character| if character.is_control() { ' ' } else { character });
-    plain.take(MAX_REASON_CHARS).collect()
+    plain.take(max_chars).collect()
 }
 
 #[cfg(test)]

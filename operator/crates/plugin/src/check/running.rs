@@ -84,6 +84,7 @@ async fn predict_replacements(
     let has_policy = |namespace: &str| objects.policies.iter().any(|policy| policy.namespace == namespace);
     inputs.workloads.retain(|workload| !workload.running.is_empty() || has_policy(&workload.namespace));
     inputs.read_sidecar_settings(client).await;
+    inputs.read_what_redirection_depends_on(client).await;
     let rejected: Vec<_> =
         objects.workloads.iter().filter_map(WorkloadFault::unsafe_to_restart).cloned().collect();
     for (workload, findings) in inputs.workloads.iter().zip(inputs.predict().workloads) {

@@ -12,7 +12,7 @@ use operator_diagnosis::{
     diagnosis::WorkloadFault,
     traffic::{MeshSurvey, Peer},
 };
-use operator_injection::sidecar_report::sanitize;
+use operator_injection::sidecar_report::{sanitize, sanitize_within};
 
 use super::listing::{list_all, scoped_api};
 
@@ -28,6 +28,8 @@ const CONTROLLERS: [(&str, &str, &str); 5] = [
 const REJECTION_MARKERS: [&str; 3] =
     ["inject.sidecar.io", "ValidatingAdmissionPolicy 'sidecar", "for: sidecar"];
 const MAX_REJECTED_WORKLOADS: usize = 20;
+/// The webhook's messages end with their remedies, which must not be cut off.
+const MAX_REJECTION_CHARS: usize = 1000;
 
 /// Returns a workload as problems name it, such as `deploy/web`.
 pub(crate) fn to_peer(namespace: &str, kind: &str, name: &str) -> Peer {
@@ -123,7 +125,7 @@ pub(super) async fn find_rejected(
             deployment.map_or_else(|| format!("{prefix}/{name}"), |owner| format!("deploy/{}", owner.name));
         let reason =
             message.split_once("denied the request: ").map_or(message.as_str(), |(_, reason)| reason);
-        faults.insert(Peer { namespace, name, account: None }, sanitize(reason));
+        faults.insert(Peer { namespace, name, account: None }, sanitize_within(reason, MAX_REJECTION_CHARS));
     }
     Ok(faults.into_iter().map(|(workload, message)| WorkloadFault::Rejected(workload, message)).collect())
 }

@@ -22,6 +22,7 @@ use operator_injection::{
     index::{ClusterPolicyInfo, Index, MaybeParsed, ObjectKey, PolicyInfo},
     inject::{
         InjectSettings,
+        captured::may_redirect,
         cluster::ClusterInfo,
         openshift::IdRanges,
         select::{is_cluster_scoped, resolve_recorded_policy},
@@ -154,14 +155,26 @@ impl PredictionInputs {
         Ok(())
     }
 
-    /// Reads whether the node agent is installed, and the configurations that outlive their deleted policies.
+    /// Reads the Services and Pod Security levels of the namespaces whose pods are rejected if they need redirect rules
+    /// and cannot have them.
+    pub(crate) async fn read_what_redirection_depends_on(&mut self, client: &Client) {
+        let mut namespaces = BTreeSet::from_iter(self.workloads.iter().map(|workload| &*workload.namespace));
+        namespaces.retain(|namespace| {
+            let policies = self.change.after.effective(namespace, self.namespaces.get(*namespace));
+            policies.iter().any(|policy| may_redirect(&policy.spec))
+        });
+        if !namespaces.is_empty() {
+            let policies = self.change.after.policies().filter(|policy| may_redirect(&policy.spec));
+            let namespaces = Vec::from_iter(namespaces);
+            self.unread.extend(self.services.load_services_from_cluster(client, &namespaces, policies).await);
+        }
+    }
+
+    /// Reads whether the node agent is installed, and the configurations that outlive their deleted policies. A user
+    /// who cannot see the agent gets no prediction that depends on its absence.
     pub(crate) async fn read_sidecar_settings(&mut self, client: &Client) {
-        let redirects = self
-            .change
-            .after
-            .policies()
-            .any(|policy| operator_injection::inject::captured::may_redirect(&policy.spec));
-        self.has_node_agent = redirects && node_agent::is_installed(client).await;
+        let redirects = self.change.after.policies().any(|policy| may_redirect(&policy.spec));
+        self.has_node_agent = redirects && node_agent::find(client).await.unwrap_or(true);
         for Workload { namespace, running, .. } in &mut self.workloads {
             let policies = self.change.before.effective(namespace, self.namespaces.get(namespace));
             for pod in running {
