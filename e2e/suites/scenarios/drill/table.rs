@@ -569,10 +569,10 @@ pub(super) fn pods_older_than_policy() -> Row {
 
 pub(super) fn restricted_namespace() -> Row {
     Row {
-        setup: servers(json!({}), 1),
+        setup: vec![ApplyPolicy(policy(json!({"kv": {}})))],
         fault: vec![
             LabelNamespace("pod-security.kubernetes.io/enforce=restricted"),
-            Apply(with_injection_enabled(client(CALL_CART))),
+            Apply(with_injection_enabled(client(WRITE_KEY))),
         ],
         diagnosis: Some(Diagnosis {
             words: &["node agent", "hostsfile", "rejects no plaintext"],
