@@ -17220,6 +17220,10 @@ spec:
       (variables.old.?spec.?mesh.orValue(null) != null && !object.?spec.?mesh.hasValue() ? ['mesh'] : [])
       + (variables.old.?spec.?mesh.?allow.orValue(null) != null && !object.?spec.?mesh.?allow.hasValue()
       && object.?spec.?mesh.?default.orValue('') != 'Deny' ? ['mesh.allow'] : [])
+      + (variables.old.?spec.?mesh.?default.orValue('') == 'Deny' && !object.?spec.?mesh.?default.hasValue()
+      ? ['mesh.default'] : [])
+      + (variables.old.?spec.?mesh.?mode.orValue('') == 'Strict' && !object.?spec.?mesh.?mode.hasValue()
+      ? ['mesh.mode'] : [])
       + variables.old.?spec.?http.orValue([]).map(was,
       object.?spec.?http.orValue([]).exists(now, now.name == was.name
       && was.?sites.orValue([]).exists(site, site.?tls.orValue(null) != null

@@ -102,7 +102,7 @@ async fn check_patches(cluster: &Cluster) -> Result<()> {
 kind: SidecarPolicy
 metadata: {name: patched}
 spec:
-  mesh: {allow: [{to: [a], from: [a/b]}]}
+  mesh: {mode: Strict, allow: [{to: [a], from: [a/b]}]}
   http: [{name: web, port: 8000, sites: [{name: app, tls: {}, backends: [{addresses: ['10.0.0.1:443']}]}]}]
   tcp:
   - name: db
@@ -121,12 +121,17 @@ spec:
     for (pointer, path) in [
         ("mesh", "mesh"),
         ("mesh/allow", "mesh.allow"),
+        ("mesh/mode", "mesh.mode"),
         ("http/0/sites/0/tls", "http.web.sites.tls"),
         ("tcp/0/tls/clientCa", "tcp.db.tls.clientCa"),
     ] {
         let error = patch(remove(pointer)).await?.require_failure()?;
         ensure!(error.contains(&format!("removes {path},")), "{error}");
     }
+    let deny = r#"--patch={"spec": {"mesh": {"default": "Deny"}}}"#;
+    kubectl(cluster, &["patch", "sidecarpolicy/patched", "--type=merge", deny], "").await?;
+    let error = patch(remove("mesh/default")).await?.require_failure()?;
+    ensure!(error.contains("removes mesh.default,"), "{error}");
     // A listener that is gone admits nobody.
     patch(remove("tcp/0")).await?.require_success().map(drop)
 }
