@@ -109,7 +109,7 @@ tests:
     equal: {path: spec.template.spec.priorityClassName, value: "7"}
   - template: templates/deployment.yaml
     equal: {path: "spec.template.spec.imagePullSecrets[0].name", value: "0x1f"}
-- it: the notes say that the mesh needs Redirect to encrypt every call
+- it: the notes say that the mesh needs NET_ADMIN or the node agent
   template: templates/NOTES.txt
   asserts:
-  - matchRegexRaw: {pattern: "capture: Redirect"}
+  - matchRegexRaw: {pattern: "NET_ADMIN in an init container, or nodeAgent.enabled"}
