@@ -1,4 +1,4 @@
-//! What a policy says is protected, is protected or fails, with nothing else written in it.
+//! Scenarios in which a policy with default settings must protect its traffic, or fail it.
 
 use anyhow::{Result, ensure};
 use crds::names::{MESH_TUNNEL_PORT, annotations, labels};

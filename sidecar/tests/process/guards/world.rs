@@ -52,7 +52,7 @@ pub(super) struct User {
     signing_key: KeyPair,
 }
 
-/// What a file lists, and what a caller presents.
+/// A credential that a file lists and a caller presents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Credential {
     ApiKey,

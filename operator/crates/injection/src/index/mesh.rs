@@ -200,7 +200,7 @@ impl EffectiveMesh {
     }
 
     pub fn selection(&self) -> MeshSelection {
-        let strictest = self.blocks.iter().map(|block| Strictness::of(&block.spec)).max();
+        let strictest = self.blocks.iter().map(|block| Strictness::for_mesh(&block.spec)).max();
         let to_source = |MeshBlock { policy, spec, .. }: &MeshBlock| MeshSource {
             policy: policy.clone(),
             hash: configuration_hash(&to_json(spec)),
@@ -208,7 +208,11 @@ impl EffectiveMesh {
             implied_mode: spec.access.implied_mode,
             default: spec.access.default,
             allow_rules: spec.access.allow.len(),
-            open_rules: if Some(Strictness::of(spec)) == strictest { spec.access.open.len() } else { 0 },
+            open_rules: if Some(Strictness::for_mesh(spec)) == strictest {
+                spec.access.open.len()
+            } else {
+                0
+            },
             namespaces: spec.namespaces.clone(),
             exclude: spec.exclude.clone(),
             skip_ports: spec.skip_ports.clone(),

@@ -93,11 +93,13 @@ fn merge_mesh(
 ) {
     let blocks = policies.iter().filter_map(|policy| Some((policy, policy.spec.mesh.as_ref()?)));
     let merged = merge_meshes(blocks.clone().map(|(_, mesh)| mesh));
-    let Some((strictest, firmest)) = blocks.clone().rev().max_by_key(|(_, mesh)| Strictness::of(mesh)) else {
+    let Some((strictest, strictest_mesh)) =
+        blocks.clone().rev().max_by_key(|(_, mesh)| Strictness::for_mesh(mesh))
+    else {
         return;
     };
     for (policy, mesh) in blocks {
-        if Strictness::of(mesh) < Strictness::of(firmest) {
+        if Strictness::for_mesh(mesh) < Strictness::for_mesh(strictest_mesh) {
             conflicts.extend(extra_plaintext_fields(mesh, &merged).into_iter().map(|field| PolicyConflict {
                 policy: policy.name_any(),
                 setting: field.to_owned(),

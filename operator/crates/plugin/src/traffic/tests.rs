@@ -194,6 +194,7 @@ fn allow_rules_respect_schema_limits() {
     let out = String::from_utf8(out).unwrap();
     let sizes: Vec<usize> = parse_patch(&out).access.allow.iter().map(|rule| rule.from.len()).collect();
     assert_eq!(sizes, [64, 36]);
+    assert!(parse_patch(&out).access.allows_downgrade(), "the patch must be a dry run: {out}");
     assert!(out.contains("to: [\"no\"]"), "{out}");
 }
 
@@ -246,5 +247,6 @@ fn allow_rules_do_not_widen_existing_ones() {
         json!(parse_patch(&out).access.allow),
         json!([requests, networks, {"to": ["idle"], "from": []}])
     );
+    assert_eq!(parse_patch(&out).access.written_mode, None, "enforced rules must stay enforced");
     assert!(out.contains("does not always match `requests`") && out.contains("# Replaces the rule"), "{out}");
 }

@@ -68,7 +68,7 @@ pub(super) struct TunnelPlan {
     pub(super) is_cluster_ip: bool,
 }
 
-/// What is known about a destination's part in the mesh. It decides which modes may fall back to plaintext.
+/// A destination's known part in the mesh, which decides the modes that may fall back to plaintext.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Membership {
     /// The operator has said that it is meshed.

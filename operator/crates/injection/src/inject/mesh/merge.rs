@@ -6,8 +6,8 @@ use crds::{
     settings::{MeshDefault, MeshMode},
 };
 
-/// How firmly a block closes its pods. Only the firmest blocks may permit plaintext, so that a policy cannot weaken
-/// another merely by having rules.
+/// The rank of a `mesh` block among those of one pod. Only the highest may permit plaintext, so that a policy
+/// cannot weaken another merely by having rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Strictness {
     Permissive,
@@ -17,7 +17,7 @@ pub(crate) enum Strictness {
 }
 
 impl Strictness {
-    pub(crate) fn of(mesh: &MeshSpec) -> Self {
+    pub(crate) fn for_mesh(mesh: &MeshSpec) -> Self {
         let access = &mesh.access;
         match (access.mode(), access.written_mode, access.default) {
             (MeshMode::Permissive, ..) => Self::Permissive,
@@ -32,7 +32,7 @@ impl Strictness {
 /// blocks. The fields that permit plaintext come only from the blocks with the highest [`Strictness`].
 pub(crate) fn merge_meshes<'a>(blocks: impl Iterator<Item = &'a MeshSpec> + Clone) -> MeshSpec {
     let mut merged = MeshSpec::default();
-    let Some(strictest) = blocks.clone().map(Strictness::of).max() else { return merged };
+    let Some(strictest) = blocks.clone().map(Strictness::for_mesh).max() else { return merged };
     merged.access.written_mode = match strictest {
         Strictness::Permissive => {
             blocks.clone().all(|block| block.access.allows_downgrade()).then_some(MeshMode::Permissive)
@@ -46,7 +46,7 @@ pub(crate) fn merge_meshes<'a>(blocks: impl Iterator<Item = &'a MeshSpec> + Clon
         let first_rule = merged.access.allow.len();
         merged.access.allow.extend_from_slice(&block.access.allow);
         add_missing(&mut merged.namespaces, &block.namespaces);
-        if Strictness::of(block) == strictest {
+        if Strictness::for_mesh(block) == strictest {
             merged.access.open.extend_from_slice(&block.access.open);
             add_missing(&mut merged.exclude, &block.exclude);
             add_missing(&mut merged.skip_ports, &block.skip_ports);
