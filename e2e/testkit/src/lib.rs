@@ -24,6 +24,7 @@ pub mod raw_http;
 pub mod s3;
 mod servers;
 mod sidecar_process;
+pub mod sigv4;
 pub mod smuggling;
 mod waiting;
 mod web_identity;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use aws_credential_types::Credentials;
 use bytes::Bytes;
+use crds::names::aws;
 use http_body_util::Full;
 use hyper::{
     HeaderMap, Method, Response, StatusCode,
@@ -21,6 +22,7 @@ const FORWARDING_HEADERS: [&str; 2] = ["x-forwarded-for", "forwarded"];
 
 pub(super) async fn respond(
     endpoint: &CredentialsEndpoint,
+    path: &str,
     method: &Method,
     headers: &HeaderMap,
     caller: AdminCaller,
@@ -33,11 +35,17 @@ pub(super) async fn respond(
         return error_response(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", "only GET is allowed");
     }
     let token = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes).unwrap_or_default();
-    match endpoint.credentials(token).await {
+    let issued = match path {
+        aws::RELAY_ENDPOINT_PATH => endpoint.relayed_credentials(token).await,
+        _ => endpoint.credentials(token).await,
+    };
+    match issued {
         Ok(credentials) => json_response(StatusCode::OK, &to_sdk_json(&credentials)),
         Err(denied) => {
             let (status, code) = match denied {
-                CredentialsDenied::NotConfigured => (StatusCode::NOT_FOUND, "NotConfigured"),
+                CredentialsDenied::NotConfigured | CredentialsDenied::NoAgent => {
+                    (StatusCode::NOT_FOUND, "NotConfigured")
+                }
                 CredentialsDenied::Unauthorized => (StatusCode::UNAUTHORIZED, "Unauthorized"),
                 CredentialsDenied::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "NoKeys"),
             };
@@ -61,13 +69,18 @@ fn is_direct_loopback_request(headers: &HeaderMap) -> bool {
 
 fn to_sdk_json(credentials: &Credentials) -> Value {
     let expiry = credentials.expiry().and_then(|expiry| Timestamp::try_from(expiry).ok());
-    json!({
+    let mut json = json!({
         "AccessKeyId": credentials.access_key_id(),
         "SecretAccessKey": credentials.secret_access_key(),
         "Token": credentials.session_token(),
         // Some SDKs cannot parse fractional seconds.
         "Expiration": expiry.map(|expiry| expiry.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()),
-    })
+    });
+    // DynamoDB's clients choose their endpoint by the account.
+    if let Some(account) = credentials.account_id() {
+        json["AccountId"] = account.as_str().into();
+    }
+    json
 }
 
 fn error_response(status: StatusCode, code: &str, message: &str) -> Response<Full<Bytes>> {

@@ -80,8 +80,9 @@ impl AdminEndpoints {
     pub(super) async fn serve<B>(&self, request: &Request<B>, caller: AdminCaller) -> Response<Full<Bytes>> {
         let method = request.method();
         let path = request.uri().path();
-        if path == aws::CREDENTIALS_ENDPOINT_PATH {
-            return super::credentials::respond(&self.credentials, method, request.headers(), caller).await;
+        if path == aws::CREDENTIALS_ENDPOINT_PATH || path == aws::RELAY_ENDPOINT_PATH {
+            return super::credentials::respond(&self.credentials, path, method, request.headers(), caller)
+                .await;
         }
         if path == "/ready" && is_kubelet_probe(request) {
             let mut phase = self.health.subscribe_phase();

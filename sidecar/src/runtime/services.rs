@@ -90,8 +90,8 @@ impl Services {
         }
         tasks.spawn(tls.clone().watch_files());
         let dns = Arc::new(SystemDns::default());
-        let (shared, output) = start_http_services(registry, &tls, &dns, tasks)?;
-        let credentials = Arc::clone(&shared.signing.credentials);
+        let credentials = Arc::new(CredentialsEndpoint::new(options.state_dir.as_deref()));
+        let (shared, output) = start_http_services(registry, &tls, &dns, &credentials, tasks)?;
         let challenge = shared.acme_challenge.clone();
         let certificates = CertificateManager::register(registry, tls.clone(), dns.clone(), challenge);
         tasks.spawn(certificates.clone().run());
@@ -262,6 +262,7 @@ fn start_http_services(
     registry: &mut Registry,
     tls: &TlsStore,
     dns: &Arc<SystemDns>,
+    credentials: &Arc<CredentialsEndpoint>,
     tasks: &BackgroundTasks,
 ) -> Result<(http::SharedServices, BufferedOutput), RuntimeError> {
     let key_sets = JwksRegistry::register(registry, tls.clone(), dns.clone());
@@ -276,7 +277,7 @@ fn start_http_services(
     let caches = http::CacheRegistry::new(CacheStoreMetrics::register(registry));
     let acme_challenge = http::HttpChallenge::default();
     let output = BufferedOutput { caches: caches.clone(), log_writer: log_writer.clone(), span_exports };
-    let signing = http::SigningServices { credentials: Arc::default(), dns: dns.clone() };
+    let signing = http::SigningServices { credentials: credentials.clone(), dns: dns.clone() };
     Ok((
         http::SharedServices { log_writer, credential_stores, exporters, caches, acme_challenge, signing },
         output,

@@ -19,6 +19,7 @@ use testkit::{
     ca::TestCa,
     free_port,
     raw_http::{RawClient, StoreResponse},
+    sigv4::S3Client,
     with_step_timeout,
 };
 use tokio::{io::AsyncReadExt, net::TcpListener};
@@ -32,6 +33,7 @@ const LARGE_PATH: &str = "/lake/large.parquet";
 /// With disks of [`CAPACITY`], this is two stripes.
 const LARGE_BYTES: usize = 6 << 20;
 const CAPACITY: &str = "12Mi";
+const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn origin_authorizes_each_account_and_role_once_per_object() {
@@ -72,6 +74,23 @@ async fn origin_authorizes_each_account_and_role_once_per_object() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_role_gets_its_own_legal_hold_from_members() {
+    let lake = Lake::start().await;
+    let _members = lake.start_members("24h", None);
+    let readers = ["a", "b"].map(|role| (role, lake.start_reader("shop/job", role)));
+    lake.origin().auditor = Some("a");
+    // The first has two stripes and gets grants. The second is confirmed at each read.
+    for path in [LARGE_PATH, "/lake/log"].repeat(2) {
+        for (role, reader) in &readers {
+            let response = reader.request("GET", path, "").await;
+            assert_eq!(response.header(LEGAL_HOLD), (*role == "a").then_some("ON"), "{role} {path}");
+        }
+    }
+    lake.origin().auditor = None;
+    assert_eq!(readers[0].1.request("GET", "/lake/log", "").await.header(LEGAL_HOLD), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn revoked_role_loses_access_after_time_of_members() {
     let lake = Lake::start().await;
     let _members = lake.start_members("300ms", None);
@@ -97,8 +116,10 @@ async fn new_reader_gets_all_stripes_without_origin_until_it_deletes_them() {
         assert_eq!(!lake.take_roles().is_empty(), is_first);
     }
     let deletion = "<Delete><Object><Key>large.parquet</Key></Object></Delete>";
-    let client = RawClient::connect(readers[1].address).await;
-    assert_eq!(client.request("POST /lake?delete", "", deletion).await.status, 200);
+    let mut client =
+        readers[1].send("POST", "/lake?delete", &format!("Content-Length: {}\r\n", deletion.len())).await;
+    client.send(deletion).await;
+    client.expect_text("HTTP/1.1 200").await;
     for method in ["HEAD", "GET"] {
         assert_eq!(readers[1].request(method, LARGE_PATH, "").await.status, 404);
     }
@@ -171,7 +192,7 @@ impl Lake {
             group["members"] = json!([{"addresses": self.group_ports.map(localhost)}]);
         }
         let port = free_port();
-        let signing = json!({"region": "us-east-1", "asPod": true});
+        let signing = json!({"region": "us-east-1", "asPod": true, "anySessionActsAsPod": true});
         let site = json!({"name": "a", "backends": [{"addresses": [self.address]}], "awsSigv4": signing});
         let mut config = json!({"http": [{"name": "s3", "port": port, "sites": [site], "cache": cache}]});
         if let Some(role) = role {
@@ -200,13 +221,10 @@ impl Pod {
 
     /// Sends a request that the application has signed with a new session.
     async fn send(&self, method: &str, path: &str, lines: &str) -> RawClient {
-        let session = fastrand::u64(..);
+        let session = fastrand::u64(..).to_string();
+        let signer = S3Client::new(&format!("app.{session}"), "secret", Some(&session));
         let mut client = RawClient::connect(self.address).await;
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nX-Amz-Security-Token: {session}\r\n\
-             Authorization: AWS4-HMAC-SHA256 Credential=app.{session}/x, SignedHeaders=host, Signature=y\r\n{lines}\r\n"
-        );
-        client.send(&head).await;
+        client.send(&format!("{}Connection: close\r\n{lines}\r\n", signer.head(method, path, ""))).await;
         client
     }
 }
@@ -217,6 +235,8 @@ struct Origin {
     /// Each entry is `ROLE PATH`.
     denied: HashSet<String>,
     is_empty: bool,
+    /// The role to which every object shows a legal hold.
+    auditor: Option<&'static str>,
     /// The role of each signed request.
     roles: Vec<String>,
 }
@@ -278,6 +298,7 @@ impl Origin {
         if !header("if-none-match").is_empty() {
             return response.status(304).body(String::new()).unwrap();
         }
+        let response = if self.auditor == Some(role) { response.header(LEGAL_HOLD, "ON") } else { response };
         let content = if path == LARGE_PATH { "a".repeat(LARGE_BYTES) } else { path.to_owned() };
         let Some((first, last)) = header("range").trim_start_matches("bytes=").split_once('-') else {
             return response.body(content).unwrap();

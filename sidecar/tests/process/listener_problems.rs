@@ -135,3 +135,34 @@ fn stalled_bodies_are_reported_while_another_port_is_taken() {
             .then_some(())
     });
 }
+
+mod privileged {
+    use crds::{names::S3_LISTENER, s3_clients::BYPASSED_VARIABLE};
+    use testkit::reexec_in_netns;
+
+    use super::*;
+
+    #[test]
+    fn bypassed_s3_listener_needs_no_backends_until_it_is_called() {
+        if !reexec_in_netns() {
+            return;
+        }
+        // The namespace has no name server.
+        let backends = json!([{"dns": {"host": "s3.us-east-1.amazonaws.com", "port": 443}}]);
+        let sites = json!([{"name": "main", "backends": backends}]);
+        let sidecar = Sidecar::with_env(&[(BYPASSED_VARIABLE, "true")], |port| {
+            let listener = |name, port| json!({"name": name, "port": port, "sites": sites});
+            json!({"http": [listener(S3_LISTENER, port), listener("web", free_port())]}).to_string()
+        });
+        let wait_for_subjects = |count| {
+            let found =
+                retry("the problems", || Some(problems(&sidecar)).filter(|found| found.len() >= count));
+            let mut subjects: Vec<_> = found.into_iter().map(|problem| problem.subject).collect();
+            subjects.sort();
+            subjects
+        };
+        assert_eq!(wait_for_subjects(1), ["listener web"]);
+        assert_eq!(get(sidecar.address, "/lake/a").unwrap().0, 503);
+        assert_eq!(wait_for_subjects(2), ["listener s3", "listener web"]);
+    }
+}

@@ -26,6 +26,7 @@ mod mesh_lookups;
 mod metrics;
 mod platform;
 mod pod_identity;
+mod pod_sessions;
 mod problems;
 mod redirect;
 mod redirect_transparent;

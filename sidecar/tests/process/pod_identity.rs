@@ -11,9 +11,11 @@ use rustls::{
     pki_types::{CertificateDer, pem::PemObject},
 };
 use serde_json::json;
-use testkit::{Sidecar, free_port, get, program::Backend, retry};
+use testkit::{Sidecar, free_port, get, program::Backend, retry, sigv4::S3Client};
 
-fn s3_config(port: u16, origin: SocketAddr, signing: Option<serde_json::Value>) -> String {
+use crate::pod_sessions::request;
+
+pub(super) fn s3_config(port: u16, origin: SocketAddr, signing: Option<serde_json::Value>) -> String {
     let mut site = json!({"name": "a", "backends": [{"addresses": [origin]}]});
     if let Some(signing) = signing {
         site["awsSigv4"] = signing;
@@ -39,12 +41,17 @@ fn missing_pod_identity_is_explained_and_never_replaced_by_the_node() {
             ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", ""),
             ("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/jobs"),
             ("AWS_WEB_IDENTITY_TOKEN_FILE", token_file),
+            ("SIDECAR_S3_ACCESS_KEY_ID", "pod"),
+            ("SIDECAR_S3_SECRET_ACCESS_KEY", "secret"),
         ];
         let port = free_port();
         let signing = json!({"region": "eu-west-1", "asPod": true});
         let sidecar = Sidecar::with_env(&variables, |_| s3_config(port, origin.address, Some(signing)));
         sidecar.wait_ready();
-        let (actual, body) = get(([127, 0, 0, 1], port).into(), "/lake/a").unwrap();
+        let (actual, body) = request(
+            ([127, 0, 0, 1], port).into(),
+            &S3Client::new("pod", "secret", None).head("GET", "/lake/a", ""),
+        );
         assert_eq!(actual, status, "{body}");
         assert!(body.contains(&format!("<Code>{code}</Code>")) && body.contains(fix), "{body}");
         retry("the problem", || {
@@ -69,8 +76,7 @@ fn pod_that_bypasses_listener_needs_no_identity() {
     let sidecar = Sidecar::with_env(&variables, |port| s3_config(port, origin.address, Some(signing)));
     let (_, report) = get(sidecar.admin_address, "/status").unwrap();
     assert!(!report.contains("CredentialsUnavailable"), "{report}");
-    let (status, body) = get(sidecar.address, "/lake/a").unwrap();
-    assert!(status == 403 && body.contains("IRSA"), "{body}");
+    assert_eq!(get(sidecar.address, "/lake/a"), Some((200, "object".to_owned())));
 }
 
 #[test]

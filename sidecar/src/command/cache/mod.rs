@@ -66,7 +66,7 @@ impl CacheCommand {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.context("failed to start the runtime")?;
         if let CacheAction::Warm(warm @ WarmArgs { endpoint: Some(endpoint), .. }) = &self.action {
-            return print_summary(&runtime.block_on(warm.run(endpoint.as_str(), false))?);
+            return print_summary(&runtime.block_on(warm.run(endpoint.as_str(), None))?);
         }
         if let Some(directory) = &self.cache {
             anyhow::ensure!(
@@ -102,7 +102,7 @@ impl CacheAction {
         if let Self::Warm(warm) = self {
             let url = listener_cache.url.as_deref();
             let url = url.context("the listener's port is unknown; pass its URL with --endpoint")?;
-            return Ok(vec![warm.run(url, listener_cache.is_signing).await?]);
+            return Ok(vec![warm.run(url, listener_cache.signing.as_ref()).await?]);
         }
         let mut summaries = Vec::new();
         if let Some(disk) = DiskSettings::resolve(cache, &listener_cache.listener)? {

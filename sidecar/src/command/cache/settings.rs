@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use crds::{
-    config::{Cache, CacheSettings, HttpListener, InlineCacheKeys},
+    config::{AwsSigv4, Cache, CacheSettings, HttpListener, InlineCacheKeys},
     names::{ADMIN_PORT, volumes},
 };
 use serde_json::json;
@@ -19,8 +19,8 @@ pub(super) struct ListenerCache {
     pub(super) listener: String,
     /// The listener's URL as reached from this host, or `None` for a Unix socket.
     pub(super) url: Option<String>,
-    /// Whether every site replaces a client's signature with the sidecar's own.
-    pub(super) is_signing: bool,
+    /// Set if every site signs requests. A site with `asPod` comes first, because it verifies its callers.
+    pub(super) signing: Option<AwsSigv4>,
     pub(super) cache_settings: Cache,
 }
 
@@ -36,7 +36,7 @@ pub(super) fn find_caches(
         return Ok(vec![ListenerCache {
             listener: "balance".to_owned(),
             url: None,
-            is_signing: false,
+            signing: None,
             cache_settings: cache,
         }]);
     }
@@ -55,7 +55,7 @@ pub(super) fn find_caches(
         ValidatedListener::Http(http) => Some(ListenerCache {
             listener: checked.name().to_owned(),
             url: listener_url(http),
-            is_signing: http.sites.iter().all(|site| site.aws_sigv4.is_some()),
+            signing: find_signing(http),
             cache_settings: http.cache.clone()?,
         }),
         _ => None,
@@ -70,6 +70,11 @@ pub(super) fn find_caches(
             bail!("{} has no HTTP listener with a cache; set the cache field of a listener", document.name)
         }
     }
+}
+
+fn find_signing(listener: &HttpListener) -> Option<AwsSigv4> {
+    let sites: Option<Vec<_>> = listener.sites.iter().map(|site| site.aws_sigv4.as_ref()).collect();
+    sites?.into_iter().min_by_key(|signing| !signing.as_pod).cloned()
 }
 
 fn listener_url(listener: &HttpListener) -> Option<String> {

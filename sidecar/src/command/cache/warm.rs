@@ -7,6 +7,7 @@ use std::{
     error::Error,
     io::Write,
     ops::Range,
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -23,13 +24,19 @@ use aws_sdk_s3::{
 };
 use clap::Args;
 use crds::{
+    config::AwsSigv4,
+    names::{S3_PORT, volumes},
     pluralize,
     units::{HttpUrl, redact_url},
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use sidecar_core::balance::stable_hash;
-use sidecar_s3_cache::{ResponseInterceptor, root_cause, s3_client_for_local_listener};
+use sidecar_s3_cache::{
+    ResponseInterceptor,
+    credentials::{load_command_key, load_site_key},
+    root_cause, s3_client_for_local_listener,
+};
 use tokio::time::sleep;
 
 /// Size of the chunks in which the cache stores an object. Any remainder is added to the last chunk, which
@@ -66,6 +73,10 @@ pub(super) struct WarmArgs {
     /// Region to sign requests for
     #[arg(long, value_name = "REGION", env = "AWS_REGION", default_value = "us-east-1")]
     region: String,
+
+    /// State directory of the sidecar, whose key lets the command act as the pod on a site with asPod
+    #[arg(long, value_name = "DIR", default_value = volumes::STATE_PATH)]
+    state_dir: PathBuf,
 }
 
 /// Where a response was served from, according to its `Cache-Status` header.
@@ -110,18 +121,26 @@ struct Warmer<'a> {
 }
 
 impl WarmArgs {
+    /// Returns the key that a signing listener accepts, or `None` to use the credentials of the environment.
+    fn listener_key(&self, signing: Option<&AwsSigv4>) -> Option<Credentials> {
+        match signing {
+            Some(site) if site.as_pod => load_command_key(&self.state_dir).or_else(|| load_site_key(site)),
+            // The SDK needs a key, although the listener replaces the signature.
+            Some(_) => Some(Credentials::new("sidecar", "placeholder", None, None, "sidecar")),
+            None if self.endpoint.as_ref()?.port() == S3_PORT => load_command_key(&self.state_dir),
+            None => None,
+        }
+    }
+
     /// Warms the cache through `endpoint` and returns a summary for the user. Fails if an object stays
     /// uncached, unless it is below the bucket's `minSize`.
-    pub(super) async fn run(&self, endpoint: &str, is_signing: bool) -> anyhow::Result<String> {
+    pub(super) async fn run(&self, endpoint: &str, signing: Option<&AwsSigv4>) -> anyhow::Result<String> {
         // Accept the `s3://` prefix that `aws s3` uses.
         let location = self.objects.strip_prefix("s3://").unwrap_or(&self.objects);
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         let mut client = s3_client_for_local_listener(endpoint, &self.region);
-        if is_signing {
-            // The SDK needs a key, although the listener replaces the signature.
-            let placeholder = Credentials::new("sidecar", "placeholder", None, None, "sidecar");
-            client =
-                Client::from_conf(client.config().to_builder().credentials_provider(placeholder).build());
+        if let Some(key) = self.listener_key(signing) {
+            client = Client::from_conf(client.config().to_builder().credentials_provider(key).build());
         }
         let warmer = Warmer {
             client,

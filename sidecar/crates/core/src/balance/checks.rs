@@ -138,7 +138,7 @@ impl CheckKey {
             if let Some(peer) = &tunnel {
                 peer.wait_for_identity().await;
             }
-            let config = &self.config;
+            let config = &self.config.for_host(self.host.as_deref());
             let probe = self.effective_probe();
             let tls = config.tls.as_ref().or(self.tls.as_ref());
             let peer = tls.map(|tls| TlsPeer::new(Arc::clone(tls), &self.address, self.host.as_deref()));

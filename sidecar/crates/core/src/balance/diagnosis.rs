@@ -1,10 +1,12 @@
 //! Derives a listener's problems from the state of its backends and from its recent calls.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{env, net::SocketAddr, sync::Arc};
 
 use crds::{
     diagnosis::{Code, SidecarProblem, Symptom},
     mesh::MeshListenerName,
+    names::S3_LISTENER,
+    s3_clients::BYPASSED_VARIABLE,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -26,6 +28,8 @@ pub struct ListenerDiagnosis {
 
 enum Role {
     Configured,
+    /// The S3 endpoint of a pod whose containers all bypass it. Its backends matter only if calls fail.
+    Bypassed,
     /// Has the Service. Its endpoints are the operator's concern, unless calls fail.
     MeshOutbound(String),
     /// The callers report the problems.
@@ -35,6 +39,9 @@ enum Role {
 impl ListenerDiagnosis {
     pub fn new(listener: &str) -> Self {
         let (role, subject) = match MeshListenerName::parse(listener) {
+            None if listener == S3_LISTENER && env::var_os(BYPASSED_VARIABLE).is_some() => {
+                (Role::Bypassed, format!("listener {listener}"))
+            }
             None => (Role::Configured, format!("listener {listener}")),
             Some(MeshListenerName::Inbound(_)) => (Role::MeshInbound, String::new()),
             Some(MeshListenerName::Outbound(target)) => {

@@ -1,6 +1,7 @@
 //! Builds the head of a response served from the cache, and the head that is stored. Performs no I/O.
 //!
-//! The headers of a 304 replace the stored ones (RFC 9111, 3.2), except for those that describe the body.
+//! The headers of a 304 replace the stored ones of the same name (RFC 9111, 3.2). Those of a 200 or 206 replace them all.
+//! Neither applies to the headers that describe the bytes of one response.
 
 use std::{
     io::Write as _,
@@ -10,16 +11,17 @@ use std::{
 
 use http::StatusCode;
 use httpdate::HttpDate;
-use sidecar_http_types::message::{Framing, HeaderFields, RequestHead, ResponseHead};
+use sidecar_http_types::message::{Framing, RequestHead, ResponseHead};
 
 use super::{
     answer::Answer,
     control::is_one_of,
     key::{CHECKSUM_MODE, overrides_header, wants_checksums},
+    volatility::{self, Volatility, has_all_headers, is_volatile},
 };
 use crate::upstream::read::{AMZ_CONTENT_RANGE, AMZ_TRANSFER_ENCODING};
 
-/// `Cache-Status` (RFC 9211) of a response served from the store after revalidation.
+/// `Cache-Status` (RFC 9211) of a response served from the store after a 304.
 pub(super) const STATUS_REVALIDATED: &str = "sidecar; fwd=stale; fwd-status=304";
 pub(super) const STATUS_HIT: &str = "sidecar; hit";
 /// `Cache-Status` of a response whose headers came from the origin and whose body was read from the store.
@@ -33,44 +35,40 @@ pub(super) fn partial_hit_status(stored: bool) -> &'static str {
     }
 }
 
-/// Headers that are never stored, because they are specific to one response or caller, or can change while
-/// the ETag stays the same.
-const UNCACHEABLE_HEADERS: [&str; 16] = [
+/// Headers that are never stored, because they are specific to one response.
+const UNCACHEABLE_HEADERS: [&str; 8] = [
     "age",
     "cache-status",
     "server-timing",
     "set-cookie",
     "warning",
-    "x-amz-expiration",
     "x-amz-id-2",
     "x-amz-mp-parts-count",
-    "x-amz-object-lock-legal-hold",
-    "x-amz-object-lock-mode",
-    "x-amz-object-lock-retain-until-date",
-    "x-amz-replication-status",
-    "x-amz-request-charged",
     "x-amz-request-id",
-    "x-amz-restore",
-    "x-amz-tagging-count",
 ];
 
-/// Headers that describe the body, and so are not taken from a 304.
-const BODY_HEADERS: [&str; 8] = [
+/// Headers that depend on which bytes a response has, besides S3's checksums.
+const RANGE_HEADERS: [&str; 7] = [
+    "content-digest",
     "content-length",
-    "content-encoding",
     "content-md5",
     "content-range",
-    "content-type",
     "transfer-encoding",
     AMZ_CONTENT_RANGE,
     AMZ_TRANSFER_ENCODING,
 ];
 
+/// Headers that some servers get wrong in a 304.
+const FORMAT_HEADERS: [&str; 2] = ["content-encoding", "content-type"];
+
+/// Headers that identify a stored response, or that some servers omit from a 206. They stay if a later one lacks them.
+const LASTING_HEADERS: [&str; 4] = ["accept-ranges", "last-modified", "vary", "x-amz-version-id"];
+
 /// The inputs for building the head of a response served from the cache.
 pub(super) struct CachedResponseParts<'a> {
     pub(super) stored: &'a ResponseHead,
-    /// Headers of the 304 that confirmed this version, if it was revalidated.
-    pub(super) revalidation_headers: Option<&'a HeaderFields>,
+    /// The origin's answer to this caller, if there is one. Only that has the caller's CORS and volatile headers.
+    pub(super) update: Option<&'a ResponseHead>,
     pub(super) answer: Answer,
     pub(super) size: u64,
     pub(super) age: Option<Duration>,
@@ -95,7 +93,12 @@ fn start_head(status: u16, capacity: usize) -> Vec<u8> {
 
 /// Builds the response head to store. A 206 is stored as a 200 for the entire object.
 /// `has_checksums` records that checksums were requested.
-pub(super) fn build_stored_head(response: &ResponseHead, size: u64, has_checksums: bool) -> Vec<u8> {
+pub(super) fn build_stored_head(
+    response: &ResponseHead,
+    size: u64,
+    has_checksums: bool,
+    volatility: Volatility,
+) -> Vec<u8> {
     let status = if response.status == 206 { 200 } else { response.status };
     let mut head = start_head(status, response.fields.as_bytes().len());
     if has_checksums {
@@ -103,7 +106,7 @@ pub(super) fn build_stored_head(response: &ResponseHead, size: u64, has_checksum
     }
     let is_range_specific = |name: &[u8]| {
         is_one_of(name, &["content-length", "content-range"])
-            || response.status == 206 && has_prefix(name, "x-amz-checksum-")
+            || response.status == 206 && depends_on_range(name)
     };
     for (name, value) in response.fields.end_to_end() {
         if !is_one_of(name, &UNCACHEABLE_HEADERS) && !is_range_specific(name) {
@@ -111,6 +114,13 @@ pub(super) fn build_stored_head(response: &ResponseHead, size: u64, has_checksum
         }
     }
     write_header(&mut head, b"Content-Length", size.to_string().as_bytes());
+    finish_stored_head(head, volatility)
+}
+
+fn finish_stored_head(mut head: Vec<u8>, volatility: Volatility) -> Vec<u8> {
+    if let Some(mark) = volatility.mark() {
+        write_header(&mut head, b"Connection", mark.as_bytes());
+    }
     head.extend_from_slice(b"\r\n");
     head
 }
@@ -128,26 +138,25 @@ pub(super) fn copy_version_headers(response: &ResponseHead) -> Option<ResponseHe
     parse_head(&text)
 }
 
-/// Copies the headers that a grant repeats: those of the object for a HEAD, and otherwise the CORS headers.
+/// Copies the headers that a grant repeats: those of the object for a HEAD, and otherwise the CORS and volatile ones.
 pub(super) fn copy_granted_headers(response: &ResponseHead, is_head: bool) -> Vec<u8> {
-    copy_headers(response, |name| match is_head {
+    let headers = response.fields.end_to_end().filter(|(name, value)| match is_head {
         true => !is_one_of(name, &["age", "cache-status", "server-timing", "x-amz-id-2", "x-amz-request-id"]),
-        false => is_cors(name),
-    })
+        false => is_cors(name) || is_volatile(name, value),
+    });
+    write_head(if is_head { 200 } else { 304 }, headers)
 }
 
-/// Copies the headers of the response for a gap that also apply to a larger range.
-pub(super) fn copy_gap_headers(response: &ResponseHead) -> Option<ResponseHead> {
-    parse_head(&copy_headers(response, |name| {
-        !has_prefix(name, "x-amz-checksum-") && !is_one_of(name, &["content-digest"])
-    }))
+/// Copies the volatile headers of a stored head, if it has any. They are those of the caller whose answer was stored last.
+pub(super) fn copy_volatile_headers(stored: &ResponseHead) -> Option<ResponseHead> {
+    let mut headers = volatility::stored_headers(stored).peekable();
+    headers.peek()?;
+    parse_head(&write_head(304, headers))
 }
 
-fn copy_headers(response: &ResponseHead, is_copied: impl Fn(&[u8]) -> bool) -> Vec<u8> {
-    let mut text = start_head(200, 0);
-    for (name, value) in response.fields.end_to_end().filter(|(name, _)| is_copied(name)) {
-        write_header(&mut text, name, value);
-    }
+fn write_head<'a>(status: u16, headers: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec<u8> {
+    let mut text = start_head(status, 0);
+    headers.for_each(|(name, value)| write_header(&mut text, name, value));
     text.extend_from_slice(b"\r\n");
     text
 }
@@ -158,32 +167,42 @@ pub(super) fn parse_head(text: &[u8]) -> Option<ResponseHead> {
     Some(head)
 }
 
-/// Returns the headers of a newer response that replace the stored headers. Skips any header that the request
-/// overrides with a `response-*` query parameter, because the origin does not apply such overrides to a 304.
+/// Returns `true` if the header of a later response takes the place of the stored one. The origin does not apply the
+/// overrides of `response-*` query parameters to a 304.
+fn is_replaceable(name: &[u8], update: &ResponseHead, request: &RequestHead) -> bool {
+    !depends_on_range(name)
+        && (has_all_headers(update) || !is_one_of(name, &FORMAT_HEADERS) && !overrides_header(request, name))
+}
+
 fn updated_headers<'a>(
-    update: &'a HeaderFields,
+    update: &'a ResponseHead,
     request: &RequestHead,
 ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-    update
-        .end_to_end()
-        .filter(|(name, _)| !is_one_of(name, &BODY_HEADERS) && !overrides_header(request, name))
+    update.fields.end_to_end().filter(move |(name, _)| is_replaceable(name, update, request))
+}
+
+/// Returns `true` if a stored header still applies after `update`. CORS headers can depend on the request's `Origin`.
+fn outlasts(name: &[u8], update: &ResponseHead, request: &RequestHead) -> bool {
+    let may_last = if has_all_headers(update) { is_one_of(name, &LASTING_HEADERS) } else { !is_cors(name) };
+    let is_named = || update.fields.end_to_end().any(|(other, _)| other.eq_ignore_ascii_case(name));
+    may_last && !is_named() || !is_replaceable(name, update, request)
+}
+
+fn depends_on_range(name: &[u8]) -> bool {
+    is_one_of(name, &RANGE_HEADERS) || has_prefix(name, "x-amz-checksum-")
 }
 
 /// Builds the new stored head by applying the headers of a later response for the same version.
 pub(super) fn refresh_stored_head(
     stored: &ResponseHead,
-    update: &HeaderFields,
+    update: &ResponseHead,
     request: &RequestHead,
 ) -> Vec<u8> {
-    let retained =
-        |name: &[u8]| !is_one_of(name, &UNCACHEABLE_HEADERS) && !has_prefix(name, "x-amz-checksum-");
-    let update = || updated_headers(update, request).filter(|(name, _)| retained(name));
-    let is_updated = |name: &[u8]| update().any(|(other, _)| other.eq_ignore_ascii_case(name));
-    let retained = stored.fields.end_to_end().filter(|(name, _)| !is_cors(name) && !is_updated(name));
+    let retained = stored.fields.end_to_end().filter(|(name, _)| outlasts(name, update, request));
+    let updated = updated_headers(update, request).filter(|(name, _)| !is_one_of(name, &UNCACHEABLE_HEADERS));
     let mut head = start_head(stored.status, stored.fields.as_bytes().len());
-    retained.chain(update()).for_each(|(name, value)| write_header(&mut head, name, value));
-    head.extend_from_slice(b"\r\n");
-    head
+    retained.chain(updated).for_each(|(name, value)| write_header(&mut head, name, value));
+    finish_stored_head(head, Volatility::from_stored(stored).max(Volatility::from_response(update)))
 }
 
 impl CachedResponseParts<'_> {
@@ -196,27 +215,25 @@ impl CachedResponseParts<'_> {
         };
         let stored = &self.stored.fields;
         let mut head = start_head(status, stored.as_bytes().len());
-        // Omit checksums from a range response, because they cover the entire object and SDKs would verify
-        // them against the partial body. Also omit stored checksums that the client did not ask for.
-        let omit_checksums =
-            !is_whole || stored.get(CHECKSUM_MODE).is_some() && !wants_checksums(self.request);
-        let update =
-            || self.revalidation_headers.into_iter().flat_map(|update| updated_headers(update, self.request));
-        let is_updated = |name: &[u8]| update().any(|(other, _)| other.eq_ignore_ascii_case(name));
+        // Omit stored checksums that the client did not ask for.
+        let omit_checksums = stored.get(CHECKSUM_MODE).is_some() && !wants_checksums(self.request);
         for (name, value) in stored.end_to_end() {
-            let is_omitted = !is_whole && name.eq_ignore_ascii_case(b"content-length")
-                || status == 304 && is_one_of(name, &BODY_HEADERS)
+            let is_outdated = |update| !outlasts(name, update, self.request) || is_volatile(name, value);
+            // Checksums cover the entire object, and SDKs would verify them against a partial body.
+            let is_omitted = self.update.is_some_and(is_outdated)
+                || !is_whole && depends_on_range(name)
+                || status == 304 && is_one_of(name, &FORMAT_HEADERS)
                 || omit_checksums && has_prefix(name, "x-amz-checksum-")
                 || self.date.is_some() && name.eq_ignore_ascii_case(b"date")
                 || name.eq_ignore_ascii_case(CHECKSUM_MODE.as_bytes());
-            // After a revalidation, drop the stored CORS headers and use only those of the 304, because they
-            // can depend on the request's `Origin`.
-            let is_outdated_cors = self.revalidation_headers.is_some() && is_cors(name);
-            if !is_omitted && !is_outdated_cors && !is_updated(name) {
+            if !is_omitted {
                 write_header(&mut head, name, value);
             }
         }
-        update().for_each(|(name, value)| write_header(&mut head, name, value));
+        if let Some(update) = self.update {
+            updated_headers(update, self.request)
+                .for_each(|(name, value)| write_header(&mut head, name, value));
+        }
         // Writing to a Vec cannot fail.
         if let Answer::Partial(Range { start, end }) = &self.answer {
             let _ = write!(head, "Content-Length: {}\r\n", end - start);
@@ -271,14 +288,47 @@ mod tests {
 
     #[test]
     fn per_response_headers_are_not_stored() {
-        let uncacheable = "x-amz-request-id: 1\r\nX-Amz-Tagging-Count: 2\r\nx-amz-expiration: 3\r\nConnection: keep-alive, x-own\r\nx-own: 4\r\nAge: 5\r\n";
-        let stored_head = |text: &str| String::from_utf8(build_stored_head(&head(text), 100, false)).unwrap();
+        let uncacheable =
+            "x-amz-request-id: 1\r\nSet-Cookie: 2\r\nConnection: keep-alive, x-own\r\nx-own: 4\r\nAge: 5\r\n";
+        let stored_head = |text: &str| {
+            String::from_utf8(build_stored_head(&head(text), 100, false, Volatility::Unknown)).unwrap()
+        };
         let length = "Content-Length: 100\r\n";
         let expected = OBJECT.replace(length, "") + length + "\r\n";
         assert_eq!(stored_head(&format!("{OBJECT}{uncacheable}\r\n")), expected);
         let range = "206 X\r\nContent-Range: bytes 10-19/100\r\nx-amz-mp-parts-count: 2";
         let part = OBJECT.replace("200 OK", range).replace(length, "Content-Length: 10\r\n") + "\r\n";
         assert_eq!(stored_head(&part), expected.replace("x-amz-checksum-crc32: c\r\n", ""));
+    }
+
+    #[test]
+    fn stored_head_hides_restricted_headers_and_remembers_them() {
+        let first = head(&format!("{OBJECT}X-Amz-Tagging-Count: 2\r\nx-amz-expiration: 3\r\n\r\n"));
+        let stored =
+            parse_head(&build_stored_head(&first, 100, false, Volatility::from_response(&first))).unwrap();
+        let is_visible = |name: &str| stored.fields.end_to_end().any(|(other, _)| has_prefix(other, name));
+        assert!(is_visible("x-amz-expiration") && !is_visible("x-amz-tagging-count"));
+        assert_eq!(copy_volatile_headers(&stored).unwrap().fields.end_to_end().count(), 2);
+        let later = head(&format!("{OBJECT}\r\n"));
+        let refreshed = parse_head(&refresh_stored_head(&stored, &later, &request(""))).unwrap();
+        assert!(copy_volatile_headers(&refreshed).is_none());
+        assert_eq!(Volatility::from_stored(&refreshed), Volatility::Restricted);
+    }
+
+    #[test]
+    fn only_complete_response_shows_that_headers_are_constant() {
+        let unmarked = head(&format!("{OBJECT}\r\n"));
+        for (update, expected) in [
+            ("304 X", Volatility::Unknown),
+            ("206 X", Volatility::Constant),
+            ("206 X\r\nx-amz-storage-class: STANDARD", Volatility::Constant),
+            ("206 X\r\nx-amz-storage-class: GLACIER_IR", Volatility::Shared),
+            ("304 X\r\nx-amz-request-charged: requester", Volatility::Restricted),
+        ] {
+            let text =
+                refresh_stored_head(&unmarked, &head(&format!("HTTP/1.1 {update}\r\n\r\n")), &request(""));
+            assert_eq!(Volatility::from_stored(&parse_head(&text).unwrap()), expected, "{update}");
+        }
     }
 
     #[test]
@@ -289,7 +339,7 @@ mod tests {
         );
         let parts = CachedResponseParts {
             stored: &stored_head,
-            revalidation_headers: Some(&update.fields),
+            update: Some(&update),
             answer: Answer::Full,
             date: None,
             size: 100,
@@ -312,11 +362,11 @@ mod tests {
         let update =
             head("HTTP/1.1 304 X\r\nExpires: now\r\ncache-control: no-cache\r\nx-amz-meta-a: c\r\n\r\n");
         let stored_head = &stored_head;
-        let update = &update.fields;
+        let update = &update;
         let status = STATUS_REVALIDATED;
         let parts = CachedResponseParts {
             stored: stored_head,
-            revalidation_headers: Some(update),
+            update: Some(update),
             answer: Answer::Full,
             date: None,
             size: 100,
@@ -338,13 +388,19 @@ mod tests {
     fn checksums_are_sent_when_requested() {
         let first = head(&format!("{OBJECT}\r\n"));
         let has_checksum = |stored_with_checksums: bool, checksums_requested: bool| {
-            let stored = String::from_utf8(build_stored_head(&first, 100, stored_with_checksums)).unwrap();
+            let stored = String::from_utf8(build_stored_head(
+                &first,
+                100,
+                stored_with_checksums,
+                Volatility::Constant,
+            ))
+            .unwrap();
             let stored_head = &head(&stored);
             let status = STATUS_REVALIDATED;
             let request = &if checksums_requested { request("") } else { RequestHead::default() };
             let parts = CachedResponseParts {
                 stored: stored_head,
-                revalidation_headers: None,
+                update: None,
                 answer: Answer::Full,
                 date: None,
                 size: 100,
@@ -365,7 +421,7 @@ mod tests {
         let stored_head = head(&format!("{OBJECT}\r\n"));
         let parts = CachedResponseParts {
             stored: &stored_head,
-            revalidation_headers: None,
+            update: None,
             answer: Answer::Partial(10..30),
             date: None,
             size: 100,

@@ -72,7 +72,7 @@ pub(super) struct Grants {
     /// Its random key keeps clients from constructing a request with another's hash.
     hasher: RandomState,
     table: GrantTable,
-    /// By grant ID, the recent responses to HEADs, and the CORS headers of those to GETs.
+    /// By grant ID, the recent responses to HEADs, and the CORS and volatile headers of those to GETs.
     own_headers: Map<u64, Arc<[u8]>, HeadersWeigher>,
     /// A hash of the ETag that the origin last sent for an object, or `None` if the version is in doubt.
     latest_etags: Map<CacheKey, Option<u64>>,

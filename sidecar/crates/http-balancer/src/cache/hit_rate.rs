@@ -141,7 +141,8 @@ fn advice_for_reason(reason: MissReason) -> Option<Advice> {
         ),
         RequestHeaders => (
             "the requests' headers or signatures rule out the cached responses",
-            "do not sign `If-None-Match`, and do not ask for checksums or versions that were not cached",
+            "do not sign `If-None-Match`, or `Range` if objects have tags, locks or lifecycle rules, and do not ask \
+             for checksums or versions that were not cached",
         ),
         Busy => ("too many clients read from its bucket at once", "raise `cache.fillMemory`"),
         StoreDown => advice_for_obstacle(StoreObstacle::Failing),

@@ -100,6 +100,14 @@ pub(super) fn part_number(request: &RequestHead) -> Option<u16> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
 
+/// Returns the target that reads the whole object of which `target` reads a part.
+pub(super) fn without_part_number(target: &[u8]) -> Vec<u8> {
+    let (path, query) = split_target(target);
+    let kept = query_params(query).filter(|(name, _)| !is_one_of(name, &[PART_NUMBER_PARAM]));
+    let query = kept.map(|(_, parameter)| parameter).collect::<Vec<_>>().join(&b'&');
+    if query.is_empty() { path.to_vec() } else { [path, b"?", &query].concat() }
+}
+
 fn hash_key(host: &[u8], path: &[u8], origin_id: &[u8; 32], query: &[&[u8]]) -> CacheKey {
     // ring is faster than `sha2` on processors without SHA instructions.
     let mut digest = Context::new(&SHA256);

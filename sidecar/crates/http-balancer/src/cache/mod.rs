@@ -1,10 +1,10 @@
 //! HTTP layer of a listener's S3 cache. Decides which responses are stored and which callers may receive
 //! them. Only the [storage] knows where their bytes are.
 //!
-//! The origin authorizes every read: the caller's own request is forwarded as a conditional request, and
-//! cached bytes are served only after a 304 from a backend that is [known](trust) to check access first. There
-//! are two exceptions. Under prefixes that the policy declares public, a fresh response is served without
-//! revalidation. With `revalidateAfter`, a [grant](grants) repeats the origin's last decision.
+//! The origin authorizes every read. Cached bytes are served only after it has sent the caller the object's first byte,
+//! or after a 304 from a backend that is [known](trust) to check access first. There are two exceptions. Under prefixes
+//! that the policy declares public, a fresh response is served without revalidation. With `revalidateAfter`, a
+//! [grant](grants) repeats the origin's last decision.
 
 mod answer;
 mod body;
@@ -35,6 +35,7 @@ mod stripes;
 mod trust;
 mod vary;
 mod version;
+mod volatility;
 mod write_scope;
 
 use std::{

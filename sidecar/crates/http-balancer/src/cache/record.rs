@@ -6,7 +6,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use sidecar_http_types::message::{HeaderFields, RequestHead, ResponseHead};
+use sidecar_http_types::message::{RequestHead, ResponseHead};
 use sidecar_s3_cache::{
     CacheKey, CachedObject, MAX_RESPONSE_HEADERS_BYTES, ObjectVersion, PendingLookup, VersionId,
 };
@@ -16,6 +16,7 @@ use super::{
     control::{initial_age, parse_date},
     vary::BackendsSalt,
     version::VersionMetadata,
+    volatility::Volatility,
 };
 
 #[derive(Clone)]
@@ -60,7 +61,9 @@ impl ObjectRecord {
         same: Option<&Self>,
         now: SystemTime,
     ) -> Option<Self> {
-        let head = compose::build_stored_head(response, version.size, version.has_checksums);
+        let volatility =
+            Volatility::from_response(response).max(same.map_or(Volatility::Unknown, Self::volatility));
+        let head = compose::build_stored_head(response, version.size, version.has_checksums, volatility);
         let stored = ObjectVersion {
             id: version.store_version_id(),
             size: version.size,
@@ -82,6 +85,10 @@ impl ObjectRecord {
         if range.is_empty() { !object.is_empty() } else { object.can_serve_without_origin(range.clone()) }
     }
 
+    pub(super) fn volatility(&self) -> Volatility {
+        Volatility::from_stored(&self.head)
+    }
+
     pub(super) fn id(&self) -> VersionId {
         self.object.version().id
     }
@@ -96,15 +103,20 @@ impl ObjectRecord {
     pub(super) fn refreshed(
         &self,
         request: &RequestHead,
-        update: &HeaderFields,
+        update: &ResponseHead,
         salt: BackendsSalt,
     ) -> Option<Self> {
         let now = SystemTime::now();
         let text = compose::refresh_stored_head(&self.head, update, request);
         let mut head = ResponseHead::default();
         head.parse(&text, &RequestHead::default()).ok()??;
-        let mut version =
-            self.version.clone().refreshed(request, &head.fields, salt, initial_age(update, now), now);
+        let mut version = self.version.clone().refreshed(
+            request,
+            &head.fields,
+            salt,
+            initial_age(&update.fields, now),
+            now,
+        );
         // The ETag shows that both requests get the same body. Only CORS headers could differ.
         let has_cors = |head: &ResponseHead| head.fields.end_to_end().any(|(name, _)| compose::is_cors(name));
         if version.is_strong && !has_cors(&self.head) && !has_cors(&head) {

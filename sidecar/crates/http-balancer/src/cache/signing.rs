@@ -3,7 +3,7 @@
 use crds::config::HttpListener;
 use sha2::{Digest, Sha256};
 
-use crate::sign::SiteSigners;
+use crate::sign::{Caller, SiteSigners};
 
 /// The headers that make up a signature, and that differ between the sessions of a role.
 pub(super) const SIGNATURE_HEADERS: [&str; 4] =
@@ -31,10 +31,10 @@ impl SignedSites {
     }
 
     /// Returns `None` if a site has no credentials.
-    pub(super) async fn principal(&self, signers: &SiteSigners) -> Option<Principal> {
+    pub(super) async fn principal(&self, signers: &SiteSigners, caller: &Caller) -> Option<Principal> {
         let mut digest = Sha256::new();
         for name in &self.names {
-            digest.update(signers.for_site(name)?.wait_for_principal().await?);
+            digest.update(signers.for_site(name)?.principal(caller).await?);
         }
         Some(digest.finalize().into())
     }

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crds::names::aws::is_s3_host;
 use quick_cache::sync::Cache as Map;
 use sidecar_base::problem::Problem;
 use sidecar_core::balance::{Backend, stable_hash};
@@ -57,9 +58,8 @@ struct RecordedVerdict {
 
 impl ServerId {
     pub(super) fn new<D>(backend: &Backend<D>, host: &[u8]) -> Self {
-        // An AWS endpoint is one service, whose addresses change too often to be probed one by one.
-        let service =
-            backend.host.as_deref().filter(|name| name.trim_end_matches('.').ends_with(".amazonaws.com"));
+        // An endpoint of S3 is one service, whose addresses change too often to be probed one by one.
+        let service = backend.host.as_deref().filter(|name| is_s3_host(name));
         Self {
             backend: service.map_or(backend.id, |name| stable_hash(name.as_bytes())),
             host_hash: stable_hash(host),

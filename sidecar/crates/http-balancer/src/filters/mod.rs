@@ -15,7 +15,6 @@ mod local_endpoints;
 pub(super) mod mesh_access;
 mod mesh_stats;
 mod outcome;
-pub(super) mod presigned_url;
 mod rate_limit;
 pub(super) mod sidekick_page;
 pub(super) mod trace;
@@ -68,7 +67,7 @@ use super::{
 type Filter = for<'a> fn(&'a Filters, &mut FilterContext<'_>) -> FilterAction<'a>;
 
 /// The filters in execution order. The first one that responds ends the chain.
-const FILTER_CHAIN: [Filter; 12] = [
+const FILTER_CHAIN: [Filter; 11] = [
     |_, context| mesh_access::on_request(context),
     |filters, context| acme_challenge::on_request(&filters.acme_challenge, context),
     |filters, context| client_address::on_request(&filters.trusted_proxies, context),
@@ -77,7 +76,6 @@ const FILTER_CHAIN: [Filter; 12] = [
     |filters, context| filters.rate_limits.on_authenticated_request(context),
     |filters, context| trace::on_request(filters.tracing.as_ref(), filters.span_export.is_some(), context),
     |_, context| local_endpoints::on_request(context),
-    |filters, context| presigned_url::on_request(filters.signers(), context),
     |_, context| body_size::on_request(context),
     |_, context| client_id::on_request(context),
     |_, context| forwarded_headers::on_request(context),

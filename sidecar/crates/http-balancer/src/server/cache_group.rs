@@ -23,6 +23,7 @@ use crate::{
     context::{CLIENT_GONE, RequestContext},
     downstream::Downstream,
     metrics::HandshakeKind,
+    sign::Caller,
     stream::RequestUpload,
     upstream::{ForwardError, UpstreamRequest},
 };
@@ -141,6 +142,7 @@ async fn serve_read(
         at_most_once: false,
         retry_policy: &filters.retry,
         signers: filters.signers(),
+        caller: &Caller::Anonymous,
     };
     let next = match cache::forward(&worker.upstream, client, &mut None, upload, read, response, cached).await
     {

@@ -67,6 +67,9 @@ pub(super) fn for_rejection(rejection: &Rejection) -> Option<Cause> {
         Rejection::NoAwsCredentials { .. } => {
             undelivered("the sidecar has no AWS credentials to sign with", "see the body of the response")
         }
+        Rejection::S3Caller(refusal) => {
+            Cause::new(Code::CallsRejected, refusal.to_string(), refusal.remedy())
+        }
         Rejection::Overloaded => Cause::for_overload(),
     })
 }

@@ -17,6 +17,7 @@ use crate::{
     metrics::MirrorResult,
     route::Mirror,
     settings::Timeouts,
+    sign::Caller,
     stream::{BodyTap as _, MirrorFanout, MirroredBody, RequestUpload, Transport},
     upstream::{UpstreamRequest, forward},
 };
@@ -43,6 +44,7 @@ struct MirrorRequest {
     filters_for_stripping_credentials: Option<WorkerFilters>,
     timeouts: Timeouts,
     peer: Rc<DownstreamPeer>,
+    caller: Caller,
 }
 
 /// Spawns a mirrored request for each of `mirrors` that samples it. The body is copied to them as it is sent to the
@@ -88,6 +90,7 @@ pub(super) fn spawn_mirrors(
                 .then(|| WorkerFilters::clone(filters)),
             timeouts: Timeouts { first_byte: MIRROR_TIMEOUT, total: None, ..client.deadlines.timeouts },
             peer: Rc::clone(&client.context.peer),
+            caller: upstream_request.caller.clone(),
         };
         let mut tasks = worker.mirrors.tasks.borrow_mut();
         let worker = Rc::clone(worker);
@@ -127,6 +130,7 @@ impl MirrorRequest {
             at_most_once: true,
             retry_policy: &filters.retry,
             signers,
+            caller: &self.caller,
         };
         let sending = async {
             let exchange =

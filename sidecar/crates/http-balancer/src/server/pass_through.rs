@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     filters::access_log::RequestLog,
+    sign::Caller,
     stream::RequestUpload,
     upstream::{ForwardError, UpstreamRequest, forward},
 };
@@ -35,6 +36,7 @@ pub(super) async fn serve(
         at_most_once: false,
         retry_policy: &filters.retry,
         signers: None,
+        caller: &Caller::Anonymous,
     };
     let pinned = connection.pinned_backend.take();
     let connected =

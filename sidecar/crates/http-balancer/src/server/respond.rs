@@ -29,11 +29,12 @@ use crate::{
     cache,
     filters::{
         AuthorizedRequest, FilterAction, FilterContext, FilterResponse, Filters, HeaderChanges,
-        access_log::RequestLog, mesh_access, presigned_url,
+        access_log::RequestLog, mesh_access,
     },
     metrics::ProtectiveLimit,
     route::{CorsPolicy, RequestView, Route, RouteDecision, RoutedRequest},
     settings::ListenerSettings,
+    sign::Caller,
     stream::RequestUpload,
     upstream::{ForwardError, UpstreamExchange, UpstreamRequest, forward},
 };
@@ -126,7 +127,10 @@ async fn handle_request(
     let RequestBuffers { request, response, changes } = buffers;
     mesh_access::decline_optional_upgrade(&connection.downstream.context.peer, request);
     let filters = worker.filters();
-    presigned_url::remove_signature(filters.signers(), request);
+    let caller = match filters.signers().filter(|signers| signers.distinguishes_callers()) {
+        Some(signers) => Box::pin(signers.identify(request)).await,
+        None => Ok(Caller::Anonymous),
+    };
     let request = &*request;
     let settings = worker.settings();
     let generation = worker.auth_generation();
@@ -136,8 +140,10 @@ async fn handle_request(
     }
     let mut handler = RequestHandler::new(worker, connection, &filters, &settings, request);
 
-    let filtered = match handler.run_filters(&peer, &settings, changes).await {
-        Ok(filtered) => filtered,
+    let filtered = handler.run_filters(&peer, &settings, changes).await;
+    let caller = caller.as_ref().map_err(|refusal| FilterResponse::Rejection((*refusal).into()));
+    let (filtered, caller) = match filtered.and_then(|filtered| Ok((filtered, caller?))) {
+        Ok(accepted) => accepted,
         Err(local) => {
             let reply = handler.build_local_reply(local, changes);
             return handler.respond_locally(&reply).await;
@@ -149,7 +155,8 @@ async fn handle_request(
     };
 
     let inflight = InflightRequest::start(worker, handler.log.started_at());
-    let upstream_request = build_upstream_request(&filters, request, &routed, changes, peer.is_paired);
+    let upstream_request =
+        build_upstream_request(&filters, request, caller, &routed, changes, peer.is_paired);
     handler.start_mirrors(&routed, &upstream_request);
     let next = {
         let mut forwarding = pin!(async {
@@ -450,11 +457,10 @@ impl<'a> RequestHandler<'a> {
             ForwardError::Rejected(refusal) => {
                 tracing::debug!(listener = %self.worker.listener_name(), %refusal, "sending local error reply");
                 client.check_for_early_close();
-                let is_framing_lost =
-                    matches!(refusal, Rejection::BadRequest(error) if error.is_body_end_unknown());
                 // A client's connection ends with its pinned backend connection.
-                let close =
-                    is_framing_lost || !self.upload.discard(&mut client.stream) || self.had_pinned_connection;
+                let close = refusal.is_body_end_unknown()
+                    || !self.upload.discard(&mut client.stream)
+                    || self.had_pinned_connection;
                 let reply = self.build_rejection(refusal, routed.cors());
                 self.connection.send_reply(self.worker, request, &reply, close).await
             }
@@ -502,6 +508,7 @@ fn with_cors(mut reply: LocalReply, cors: Option<&CorsPolicy>, request: &Request
 fn build_upstream_request<'a>(
     filters: &'a Filters,
     request: &'a RequestHead,
+    caller: &'a Caller,
     routed: &'a RoutedRequest<'_>,
     changes: &'a HeaderChanges,
     at_most_once: bool,
@@ -523,6 +530,7 @@ fn build_upstream_request<'a>(
         at_most_once,
         retry_policy: routed.route.map_or(&filters.retry, Route::retry_policy),
         signers: filters.signers(),
+        caller,
     }
 }
 

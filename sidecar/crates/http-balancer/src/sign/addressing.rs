@@ -6,7 +6,10 @@
 
 use std::net::Ipv4Addr;
 
-use crds::config::{AwsSigv4, BackendSource, HttpListener};
+use crds::{
+    config::{AwsSigv4, BackendSource, HttpListener},
+    names::aws,
+};
 use sidecar_core::balance::Backend;
 use sidecar_http_types::message::{BadRequest, RequestEdits, RequestHead};
 
@@ -15,7 +18,7 @@ const TOP_LEVEL_DOMAINS: [&str; 10] =
     ["com", "net", "org", "io", "local", "localdomain", "internal", "lan", "corp", "test"];
 
 /// Replacements for the host and the path of a request.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct SignedAddress {
     pub(super) host: Option<String>,
     pub(super) path: Option<Vec<u8>>,
@@ -184,7 +187,7 @@ pub(super) fn subdomain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
 /// Returns the bucket in the name of a public AWS S3 endpoint, which is empty for the endpoint itself. Access
 /// points and VPC endpoints are not recognized, because their first label is not a bucket.
 fn aws_bucket(name: &str) -> Option<&str> {
-    let mut rest = subdomain(name, "amazonaws.com").or_else(|| subdomain(name, "amazonaws.com.cn"))?;
+    let mut rest = aws::strip_domain(name)?;
     loop {
         let (prefix, label) = rest.rsplit_once('.').unwrap_or(("", rest));
         let ends_with_region = label.ends_with(|last: char| last.is_ascii_digit());

@@ -38,6 +38,13 @@ pub(crate) struct Bucket {
     pub(crate) lookup: Option<SignedAddress>,
 }
 
+impl Destination {
+    /// Leaves the request as the client has addressed it, whatever its bucket's region.
+    pub(crate) fn at_client_address(self) -> Self {
+        Self { address: SignedAddress::default(), other_endpoint: None, bucket: None, ..self }
+    }
+}
+
 impl BucketRegions {
     pub(super) fn new(home: &str) -> Self {
         Self { home: home.to_owned(), by_bucket: Map::new(MAX_BUCKETS) }

@@ -41,6 +41,9 @@ impl From<PumpError> for UploadError {
             PumpError::InvalidChunks(ChunkError::TooLarge) => {
                 Self::InvalidBody(BadRequest::ChunkMetadataTooLarge)
             }
+            PumpError::InvalidChunks(ChunkError::WrongSignature) => {
+                Self::InvalidBody(BadRequest::WrongChunkSignature)
+            }
             PumpError::Source(error) if error.kind() == io::ErrorKind::OutOfMemory => Self::Overloaded,
             _ => Self::InvalidBody(BadRequest::TruncatedBody),
         }

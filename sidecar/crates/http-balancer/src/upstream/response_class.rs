@@ -48,12 +48,13 @@ impl ResponseClass {
     }
 }
 
-/// Checks for the `SlowDown` error code. MinIO sets `Retry-After` on every 503, so that header cannot
-/// identify throttling.
+/// Checks for the `SlowDown` error code. The response to a HEAD has it only in its status line, or in a header from MinIO.
+/// MinIO sets `Retry-After` on every 503, so that header cannot identify throttling.
 fn is_slow_down(response: &ResponseHead, body: &[u8]) -> bool {
     const SLOW_DOWN_TAG: &[u8] = b"<Code>SlowDown";
     let is_slow_down_code = |value: &[u8]| value.starts_with(b"SlowDown");
-    response.fields.get("x-minio-error-code").is_some_and(is_slow_down_code)
+    response.reason_phrase().eq_ignore_ascii_case(b"Slow Down")
+        || response.fields.get("x-minio-error-code").is_some_and(is_slow_down_code)
         || memchr::memmem::find(&body[..body.len().min(MAX_INSPECTED_BODY_BYTES)], SLOW_DOWN_TAG).is_some()
 }
 

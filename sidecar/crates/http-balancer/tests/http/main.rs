@@ -5,6 +5,7 @@
 
 mod access;
 mod auth;
+mod aws_endpoint;
 mod balancing;
 mod bodies;
 mod body_size;
@@ -38,6 +39,7 @@ mod oidc_replicas;
 mod oracle;
 mod outcomes;
 mod passwords;
+mod pod_callers;
 mod pod_endpoint;
 mod problems;
 mod proxies;

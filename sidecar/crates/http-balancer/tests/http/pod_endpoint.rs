@@ -4,12 +4,13 @@ use std::{net::SocketAddr, sync::Arc};
 
 use aws_sigv4::sign::v4::{calculate_signature, generate_signing_key};
 use crds::config::BackendProtocol;
-use jiff::{Timestamp, civil::DateTime, tz::Offset};
-use serde_json::json;
+use jiff::{civil::DateTime, tz::Offset};
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use sidecar_core::balance::{BackendSet, Endpoint};
 use sidecar_net::dns::SystemDns;
 use tempfile::TempDir;
+use testkit::sigv4::S3Client;
 
 use crate::support::{
     HttpMessage, MockBackend, TestSidecar, TestSite,
@@ -18,26 +19,37 @@ use crate::support::{
     tls::{self, TestCa, TlsClient, TlsTerminator},
 };
 
-const HOME: &str = "s3.eu-west-1.amazonaws.com";
+pub(super) const HOME: &str = "s3.eu-west-1.amazonaws.com";
 const ABROAD: &str = "s3.us-west-2.amazonaws.com";
-const KEY: &str = "0123456789abcdef";
-const SIGNED_CHUNKS: &str = "x-amz-content-sha256: STREAMING-AWS4-HMAC-SHA256-PAYLOAD";
+pub(super) const KEY: &str = "0123456789abcdef";
+const SIGNED_CHUNKS: &str = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD";
 
-/// Starts a sidecar whose backend has the name `HOME`. All names resolve to loopback, or not at all.
 async fn start(site: TestSite, backend: SocketAddr) -> (TestSidecar, TempDir) {
+    start_named(site, backend, HOME, json!({})).await
+}
+
+/// Starts a sidecar whose backend has the name `host`. All names resolve to loopback, or not at all.
+pub(super) async fn start_named(
+    site: TestSite,
+    backend: SocketAddr,
+    host: &str,
+    settings: Value,
+) -> (TestSidecar, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
         std::fs::write(directory.path().join(name), text).unwrap();
         directory.path().join(name)
     };
-    let endpoint = Endpoint { host: Some(HOME.into()), ..Endpoint::new(backend) };
+    let endpoint = Endpoint { host: Some(host.into()), ..Endpoint::new(backend) };
     site.send_backend_set(BackendSet { endpoints: vec![endpoint], synced: true, ..BackendSet::default() });
     let mut sidecar = TestSidecar::with_sites(vec![site]);
     let hosts = file("hosts", &format!("127.0.0.1 {ABROAD}\n127.0.0.2 s3.ap-south-1.amazonaws.com\n"));
     let servers = file("resolv.conf", "nameserver 127.0.0.1\n");
     sidecar.services.signing.dns = Arc::new(SystemDns::from_files(hosts, servers, refusing_address().port()));
     let key = file("key", KEY);
-    let signing = json!({"region": "eu-west-1", "asPod": true, "accessKeyFile": key, "secretKeyFile": key});
+    let mut signing =
+        json!({"region": "eu-west-1", "asPod": true, "accessKeyFile": key, "secretKeyFile": key});
+    signing.as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
     sidecar.replace_config(json!({
         "sites": [{"name": "primary", "backends": [], "awsSigv4": signing}],
     }));
@@ -55,7 +67,7 @@ async fn start_regions() -> MockBackend {
         while let Some(request) = connection.read_request().await {
             let region = request.start_line.split([' ', '/', '?']).nth(2).unwrap();
             let is_here = request.header("host").unwrap().contains(region)
-                && request.header("authorization").unwrap().contains(region);
+                && request.header("authorization").is_none_or(|signature| signature.contains(region));
             let head = match (is_here, request.start_line.contains("terse")) {
                 (true, _) => "200 OK".to_owned(),
                 (false, true) => "301 Moved".to_owned(),
@@ -67,13 +79,24 @@ async fn start_regions() -> MockBackend {
     .await
 }
 
-async fn put(sidecar: &TestSidecar, path: &str, header: &str, body: &str) -> HttpMessage {
+pub(super) fn pod_client() -> S3Client {
+    S3Client::new(KEY, KEY, None)
+}
+
+pub(super) async fn send(sidecar: &TestSidecar, head: &str, body: &str) -> HttpMessage {
     let mut client = sidecar.client().await;
-    let length = body.len();
-    client
-        .send(format!("PUT {path} HTTP/1.1\r\nHost: a\r\n{header}\r\nContent-Length: {length}\r\n\r\n{body}"))
-        .await;
+    let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
+    client.send(format!("{head}{length}\r\n{body}")).await;
     client.receive().await.unwrap()
+}
+
+async fn get(sidecar: &TestSidecar, path: &str) -> HttpMessage {
+    send(sidecar, &pod_client().head("GET", path, ""), "").await
+}
+
+async fn put_chunks(sidecar: &TestSidecar, path: &str, sizes: &[usize]) -> HttpMessage {
+    let (head, body) = chunked_upload(path, sizes);
+    send(sidecar, &head, &body).await
 }
 
 /// Encodes chunks of these sizes as the signer of the request with this `authorization` and time must.
@@ -93,8 +116,12 @@ fn encode_chunks(sizes: &[usize], authorization: &str, time: &str) -> String {
     body
 }
 
-fn client_chunks(sizes: &[usize]) -> String {
-    encode_chunks(sizes, "client/20200101/a/=seed", "20200101T000000Z")
+/// Returns the head and the body of a client's upload.
+fn chunked_upload(path: &str, sizes: &[usize]) -> (String, String) {
+    let head = S3Client { payload_hash: SIGNED_CHUNKS.to_owned(), ..pod_client() }.head("PUT", path, "");
+    let header = |prefix| head.lines().find_map(|line| line.strip_prefix(prefix)).unwrap();
+    let body = encode_chunks(sizes, header("authorization: "), header("x-amz-date: "));
+    (head, body)
 }
 
 fn assert_signed_chunks(origin: &MockBackend, sizes: &[usize]) {
@@ -109,7 +136,7 @@ async fn chunks_are_signed_again_in_any_framing() {
     let (sidecar, _files) = start_plain(&origin).await;
     let mut client = sidecar.client().await;
     for sizes in [&[][..], &[1], &[131_072, 300_000, 7]] {
-        let body = client_chunks(sizes);
+        let (head, body) = chunked_upload("/eu-west-1/a", sizes);
         let (first, rest) = body.split_at(0x20);
         for framed in [
             format!("Content-Length: {}\r\n\r\n{body}", body.len()),
@@ -118,13 +145,16 @@ async fn chunks_are_signed_again_in_any_framing() {
                 rest.len()
             ),
         ] {
-            client.send(format!("PUT /eu-west-1/a HTTP/1.1\r\nHost: a\r\n{SIGNED_CHUNKS}\r\n{framed}")).await;
+            client.send(format!("{head}{framed}")).await;
             assert_eq!(client.receive().await.unwrap().status(), 200);
             assert_signed_chunks(&origin, sizes);
         }
     }
-    let cut = &client_chunks(&[100])[..150];
-    assert_eq!(put(&sidecar, "/eu-west-1/a", SIGNED_CHUNKS, cut).await.status(), 400);
+    let (head, body) = chunked_upload("/eu-west-1/a", &[100]);
+    assert_eq!(send(&sidecar, &head, &body[..150]).await.status(), 400);
+    let altered = send(&sidecar, &head, &body.replace("ddd\r\n", "dde\r\n")).await;
+    assert!(altered.status() == 403 && altered.text().contains("SignatureDoesNotMatch"), "{altered:?}");
+    assert!(origin.requests().iter().all(|request| !request.text().contains("dde\r\n")));
 }
 
 #[tokio::test]
@@ -133,7 +163,7 @@ async fn signed_chunks_reach_an_http2_backend() {
     let site = TestSite::new("primary", &[]).with_protocol(BackendProtocol::Http2);
     let (sidecar, _files) = start(site, origin.address).await;
     let sizes = [131_072, 5];
-    assert_eq!(put(&sidecar, "/lake/a", SIGNED_CHUNKS, &client_chunks(&sizes)).await.status(), 200);
+    assert_eq!(put_chunks(&sidecar, "/lake/a", &sizes).await.status(), 200);
     let request = origin.requests().pop().unwrap();
     let [authorization, time] =
         ["authorization", "x-amz-date"].map(|name| request.head.headers()[name].to_str().unwrap());
@@ -152,7 +182,7 @@ async fn upload_follows_a_bucket_that_has_moved() {
     })
     .await;
     let (sidecar, _files) = start_plain(&origin).await;
-    assert_eq!(put(&sidecar, "/lake/a", SIGNED_CHUNKS, &client_chunks(&[900, 9])).await.status(), 200);
+    assert_eq!(put_chunks(&sidecar, "/lake/a", &[900, 9]).await.status(), 200);
     assert_signed_chunks(&origin, &[900, 9]);
 }
 
@@ -165,7 +195,7 @@ async fn first_upload_goes_straight_to_the_region_of_its_bucket() {
     let client = TlsClient::from_ca_bundle(Some(ca.pem.as_bytes()), false).unwrap();
     let (sidecar, _files) = start(TestSite::with_tls(Arc::new(client), &[]), server.address).await;
     let sizes = [131_072; 3];
-    assert_eq!(put(&sidecar, "/us-west-2/a", SIGNED_CHUNKS, &client_chunks(&sizes)).await.status(), 200);
+    assert_eq!(put_chunks(&sidecar, "/us-west-2/a", &sizes).await.status(), 200);
     assert_signed_chunks(&origin, &sizes);
     let methods: Vec<_> =
         origin.requests().iter().map(|request| request.start_line[..4].to_owned()).collect();
@@ -179,7 +209,7 @@ async fn region_is_learned_once() {
         let origin = start_regions().await;
         let (sidecar, _files) = start_plain(&origin).await;
         for count in [first_count, first_count + 1] {
-            assert_eq!((sidecar.get(path).await.status(), origin.requests().len()), (200, count), "{path}");
+            assert_eq!((get(&sidecar, path).await.status(), origin.requests().len()), (200, count), "{path}");
         }
     }
 }
@@ -189,7 +219,7 @@ async fn requests_stay_in_their_partition() {
     let origin = start_regions().await;
     let (sidecar, _files) = start_plain(&origin).await;
     for region in ["cn-north-1", "us-gov-west-1", "example.test", "nowhere"] {
-        assert_eq!(sidecar.get(&format!("/{region}/a")).await.status(), 301, "{region}");
+        assert_eq!(get(&sidecar, &format!("/{region}/a")).await.status(), 301, "{region}");
     }
     assert!(origin.requests().iter().all(|request| request.header("host").unwrap().starts_with(HOME)));
 }
@@ -199,36 +229,27 @@ async fn unreachable_region_fails_only_its_own_buckets() {
     let origin = start_regions().await;
     let (sidecar, _files) = start_plain(&origin).await;
     for _ in 0..10 {
-        assert_eq!(sidecar.get("/ap-south-1/a").await.status(), 502);
+        assert_eq!(get(&sidecar, "/ap-south-1/a").await.status(), 502);
     }
-    assert_eq!(sidecar.get("/eu-west-1/a").await.status(), 200);
+    assert_eq!(get(&sidecar, "/eu-west-1/a").await.status(), 200);
 }
 
 #[tokio::test]
 async fn bucket_is_created_in_the_region_of_its_client() {
     let origin = start_regions().await;
     let (sidecar, _files) = start_plain(&origin).await;
-    let header = "Authorization: AWS4-HMAC-SHA256 Credential=a/20200101/us-west-2/s3/aws4_request";
-    assert_eq!(
-        (put(&sidecar, "/us-west-2", header, "<a/>").await.status(), origin.requests().len()),
-        (200, 1)
-    );
+    let head = S3Client { region: "us-west-2".to_owned(), ..pod_client() }.head("PUT", "/us-west-2", "");
+    assert_eq!((send(&sidecar, &head, "<a/>").await.status(), origin.requests().len()), (200, 1));
 }
 
 #[tokio::test]
-async fn presigned_urls_are_signed_again_until_they_expire() {
+async fn unsigned_request_stays_unsigned_and_finds_its_region() {
     let origin = start_regions().await;
     let (sidecar, _files) = start_plain(&origin).await;
-    let now = Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
-    let version4 = "X-Amz-SignedHeaders=host&versionId=a%2B&X-Amz-Signature=b&X-Amz-Expires=3600&X-Amz-Date";
-    let version2 = "versionId=a%2B&AWSAccessKeyId=a&Signature=b&x-amz-security-token=c&Expires";
-    for query in [format!("{version4}={now}"), format!("{version2}=99999999999")] {
-        assert_eq!(sidecar.get(&format!("/us-west-2/a?{query}")).await.status(), 200);
-        assert_eq!(origin.requests().pop().unwrap().start_line, "GET /us-west-2/a?versionId=a%2B HTTP/1.1");
-    }
-    for query in [format!("{version4}=20200101T000000Z"), format!("{version2}=1"), format!("{version4}=")] {
-        let response = sidecar.get(&format!("/us-west-2/a?{query}")).await;
-        assert_eq!(response.status(), 403);
-        assert!(response.text().contains("<Code>AccessDenied</Code><Message>Request has expired"));
-    }
+    assert_eq!(sidecar.get("/us-west-2/a").await.status(), 200);
+    let head = "PUT /us-west-2/a HTTP/1.1\r\nHost: a\r\nx-amz-content-sha256: UNSIGNED-PAYLOAD\r\n";
+    assert_eq!(send(&sidecar, head, "body").await.status(), 200);
+    let requests = origin.requests();
+    assert!(requests.iter().all(|request| request.header("authorization").is_none()), "{requests:?}");
+    assert_eq!(requests.last().unwrap().header("x-amz-content-sha256"), Some("UNSIGNED-PAYLOAD"));
 }

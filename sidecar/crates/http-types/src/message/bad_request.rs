@@ -56,8 +56,8 @@ pub enum BadRequest {
          Version 4 with HMAC-SHA256, or send it unsigned"
     )]
     ChunkSignedBody,
-    #[error("Request has expired: presign the URL again")]
-    ExpiredUrl,
+    #[error("a chunk of the body does not match its signature")]
+    WrongChunkSignature,
     #[error(
         "the sidecar buffers request bodies to sign them for this site, and this one is larger than {} \
          MiB: for S3, use TLS to the backends or set awsSigv4.unsignedPayload",
@@ -91,7 +91,11 @@ impl BadRequest {
     pub fn is_body_end_unknown(self) -> bool {
         matches!(
             self,
-            Self::MalformedChunks | Self::ChunkMetadataTooLarge | Self::TruncatedBody | Self::BodyTimeout
+            Self::MalformedChunks
+                | Self::ChunkMetadataTooLarge
+                | Self::WrongChunkSignature
+                | Self::TruncatedBody
+                | Self::BodyTimeout
         )
     }
 
@@ -99,7 +103,7 @@ impl BadRequest {
         match self {
             Self::HeadTooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
             Self::UnsupportedTransferEncoding => StatusCode::NOT_IMPLEMENTED,
-            Self::ExpiredUrl => StatusCode::FORBIDDEN,
+            Self::WrongChunkSignature => StatusCode::FORBIDDEN,
             Self::BodyTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::BodyTooLargeToSign => StatusCode::PAYLOAD_TOO_LARGE,
             _ => StatusCode::BAD_REQUEST,

@@ -76,6 +76,8 @@ pub enum ChunkError {
     Malformed,
     #[error("a chunk extension or the trailers of the body are too large")]
     TooLarge,
+    #[error("a chunk does not match its signature")]
+    WrongSignature,
 }
 
 impl Default for ChunkParser {

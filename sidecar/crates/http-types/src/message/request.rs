@@ -48,7 +48,7 @@ pub enum Method {
 }
 
 /// The parts of a request that the client's signature covers. Adding, changing or removing them would
-/// invalidate the signature. The sidecar never verifies the signature itself.
+/// invalidate the signature.
 #[derive(Debug)]
 pub struct SignatureCoverage<'a> {
     request: &'a RequestHead,
@@ -719,7 +719,7 @@ impl SignatureCoverage<'_> {
 
     /// Returns `true` if the signature covers the host, either as `host` or as the HTTP Message Signatures
     /// components `@authority` or `@target-uri`.
-    pub(crate) fn covers_host(&self) -> bool {
+    pub fn covers_host(&self) -> bool {
         ["host", "@authority", "@target-uri"].iter().any(|name| self.covers(name.as_bytes()))
     }
 

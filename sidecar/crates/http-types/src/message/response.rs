@@ -147,6 +147,11 @@ impl ResponseHead {
         self.validate(Version::Http11, &summary, request)
     }
 
+    /// Returns the text after the status code.
+    pub fn reason_phrase(&self) -> &[u8] {
+        &self.fields.as_bytes()[self.reason_phrase.clone()]
+    }
+
     fn validate(
         &mut self,
         version: Version,
@@ -273,7 +278,7 @@ impl ResponseHead {
         out.extend_from_slice(b"HTTP/1.1 ");
         let digit = |value: u16| b'0' + (value % 10) as u8;
         out.extend_from_slice(&[digit(self.status / 100), digit(self.status / 10), digit(self.status), b' ']);
-        out.extend_from_slice(&self.fields.as_bytes()[self.reason_phrase.clone()]);
+        out.extend_from_slice(self.reason_phrase());
         out.extend_from_slice(b"\r\n");
         let framing_changed = framing != self.framing;
         let bodiless = self.status < 200 || matches!(self.status, 204 | 304);

@@ -1,13 +1,17 @@
 //! Local replies: responses that the sidecar generates itself.
 
 mod rejection;
+mod s3_refusal;
 
 use std::{fmt::Write as _, io::Write as _};
 
 use http::StatusCode;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-pub use self::rejection::{Rejection, RejectionCause};
+pub use self::{
+    rejection::{Rejection, RejectionCause},
+    s3_refusal::S3Refusal,
+};
 use super::message::{GrpcStatus, Trailers};
 
 pub const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use crds::config::RateLimit;
 use http::StatusCode;
 
-use super::{LocalReply, TEXT_CONTENT_TYPE, XML_CONTENT_TYPE, escape_xml};
+use super::{LocalReply, S3Refusal, TEXT_CONTENT_TYPE, XML_CONTENT_TYPE, escape_xml};
 use crate::message::BadRequest;
 
 /// `Retry-After` value when there is no live backend. It is short, because backends change within seconds.
@@ -63,6 +63,8 @@ pub enum Rejection {
     /// `has_identity` is set if the pod has an identity, whose credentials may yet be fetched.
     #[error("{message}")]
     NoAwsCredentials { message: String, has_identity: bool },
+    #[error("{0}: {remedy}", remedy = .0.remedy())]
+    S3Caller(S3Refusal),
     /// A rejection with a body other than its message, such as an HTML page.
     #[error("{rejection}")]
     WithBody { rejection: Box<Self>, content_type: &'static str, body: String },
@@ -154,6 +156,7 @@ impl Rejection {
     pub fn status(&self) -> StatusCode {
         match self {
             Self::BadRequest(error) => error.status(),
+            Self::S3Caller(refusal) => refusal.status(),
             Self::SignedHeaderConflict { .. } => StatusCode::BAD_REQUEST,
             Self::NoBackend { .. }
             | Self::BackendsFull { .. }
@@ -185,7 +188,7 @@ impl Rejection {
             Self::BackendsFailed { .. } => RejectionCause::BackendsFailed,
             Self::TimedOut { .. } => RejectionCause::TimedOut,
             Self::RateLimited { .. } => RejectionCause::RateLimited,
-            Self::Unauthorized { .. } => RejectionCause::Unauthorized,
+            Self::Unauthorized { .. } | Self::S3Caller(_) => RejectionCause::Unauthorized,
             Self::Forbidden { .. } | Self::MeshDenied { .. } => RejectionCause::Forbidden,
             Self::KeysUnavailable | Self::NoAwsCredentials { .. } => RejectionCause::KeysUnavailable,
             Self::NotCached | Self::ObjectChanged => RejectionCause::NotCached,
@@ -194,6 +197,15 @@ impl Rejection {
             Self::AuthUnavailable(_) => RejectionCause::AuthUnavailable,
             Self::Overloaded => RejectionCause::Overloaded,
             Self::WithBody { rejection, .. } => rejection.cause(),
+        }
+    }
+
+    /// Returns `true` if the connection cannot carry another request, because the end of this one is unknown.
+    pub fn is_body_end_unknown(&self) -> bool {
+        match self {
+            Self::BadRequest(error) => error.is_body_end_unknown(),
+            Self::WithBody { rejection, .. } => rejection.is_body_end_unknown(),
+            _ => false,
         }
     }
 

@@ -1,7 +1,14 @@
 //! Serves AWS credentials to the application. All processes in a pod share the loopback interface, so a
 //! caller must present a token from a file.
 
-use std::{fs, io::Write as _, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs,
+    io::Write as _,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use arc_swap::ArcSwapOption;
 use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
@@ -16,7 +23,10 @@ use ring::rand::{SecureRandom, SystemRandom};
 use sidecar_base::{disk, problem::Problem};
 use subtle::ConstantTimeEq;
 
-use super::{RefreshingCredentials, keys, web_identity::WebIdentityProvider};
+use super::{
+    Keyring, RefreshingCredentials, command_key, keys, relay::PodIdentityRelay,
+    web_identity::WebIdentityProvider,
+};
 
 /// How long a request waits for the first credentials. It is short, because AWS SDKs time out after a second
 /// or two and then retry.
@@ -24,6 +34,9 @@ const CREDENTIALS_WAIT_TIMEOUT: Duration = Duration::from_millis(900);
 /// Number of random bytes in the authorization token.
 const TOKEN_BYTES: usize = 32;
 const PRIVATE_FILE_MODE: u32 = 0o600;
+const SESSIONS_FILE: &str = "aws-sessions.json";
+/// The region of STS for a relay that no listener has started, unless the environment names one.
+const DEFAULT_REGION: &str = "us-east-1";
 
 /// The container credentials endpoint from which the application fetches AWS credentials.
 #[derive(Debug, Default)]
@@ -31,6 +44,11 @@ pub struct CredentialsEndpoint {
     active_config: ArcSwapOption<ActiveConfig>,
     /// The reason the latest configuration could not be applied.
     config_error: Mutex<Option<Problem>>,
+    /// Independent of the configuration, because running containers depend on it.
+    relay: OnceLock<Option<PodIdentityRelay>>,
+    /// The sessions that the application has received.
+    pub issued: Keyring,
+    state_dir: Option<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -48,6 +66,8 @@ struct AuthorizationToken(String);
 pub enum CredentialsDenied {
     #[error("awsCredentials is not configured")]
     NotConfigured,
+    #[error("the sidecar does not have the variables of EKS Pod Identity; recreate the pod")]
+    NoAgent,
     #[error(
         "set the Authorization header to the contents of the file named by AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"
     )]
@@ -57,6 +77,15 @@ pub enum CredentialsDenied {
 }
 
 impl CredentialsEndpoint {
+    /// Without a `state_dir`, issued sessions are kept next to the authorization file.
+    pub fn new(state_dir: Option<&Path>) -> Self {
+        let endpoint = Self { state_dir: state_dir.map(Path::to_owned), ..Self::default() };
+        if let Some(directory) = state_dir {
+            endpoint.issued.persist_at(directory.join(SESSIONS_FILE));
+        }
+        endpoint
+    }
+
     /// Applies a new configuration, or keeps the current one on failure. Credentials that were already issued
     /// stay valid.
     pub fn apply_settings(&self, settings: Option<&AwsCredentials>) {
@@ -65,6 +94,9 @@ impl CredentialsEndpoint {
         let config = settings.filter(|_| !is_same).map(ActiveConfig::new).transpose();
         let problem = match config {
             Ok(config) if !is_same => {
+                if let Some(settings) = settings {
+                    self.issued.persist_at(format!("{}.{SESSIONS_FILE}", settings.authorization_file).into());
+                }
                 self.active_config.store(config.map(Arc::new));
                 None
             }
@@ -82,6 +114,9 @@ impl CredentialsEndpoint {
     pub async fn wait_for_first_fetch(&self) {
         if let Some(config) = self.active_config.load_full() {
             config.credentials.wait_for_first_fetch().await;
+        }
+        if let Some(Some(relay)) = self.relay.get() {
+            relay.credentials.wait_for_first_fetch().await;
         }
     }
 
@@ -110,7 +145,39 @@ impl CredentialsEndpoint {
         if !config.authorization.matches(authorization) {
             return Err(CredentialsDenied::Unauthorized);
         }
-        config.credentials.get(CREDENTIALS_WAIT_TIMEOUT).await.map_err(CredentialsDenied::Unavailable)
+        self.issue(&config.credentials).await
+    }
+
+    /// Like [`Self::credentials`], for the session of EKS Pod Identity.
+    pub async fn relayed_credentials(
+        &self,
+        authorization: &[u8],
+    ) -> Result<Arc<Credentials>, CredentialsDenied> {
+        let relay = self.relay(DEFAULT_REGION).ok_or(CredentialsDenied::NoAgent)?;
+        if !relay.accepts(authorization) {
+            return Err(CredentialsDenied::Unauthorized);
+        }
+        self.issue(&relay.credentials).await
+    }
+
+    /// Returns the key with which the sidecar's own commands act as the pod, if it has a state directory.
+    pub fn command_key(&self) -> Option<Credentials> {
+        command_key::load_or_create(self.state_dir.as_deref()?)
+    }
+
+    pub(super) fn relay_source(&self, default_region: &str) -> Option<Arc<RefreshingCredentials>> {
+        Some(Arc::clone(&self.relay(default_region)?.credentials))
+    }
+
+    fn relay(&self, default_region: &str) -> Option<&PodIdentityRelay> {
+        self.relay.get_or_init(|| PodIdentityRelay::start(default_region)).as_ref()
+    }
+
+    async fn issue(&self, source: &RefreshingCredentials) -> Result<Arc<Credentials>, CredentialsDenied> {
+        let credentials =
+            source.get(CREDENTIALS_WAIT_TIMEOUT).await.map_err(CredentialsDenied::Unavailable)?;
+        self.issued.add(&credentials);
+        Ok(credentials)
     }
 }
 

@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeMap, env};
 
+use aws_credential_types::Credentials;
 use crds::{
     diagnosis::{Code, SidecarProblem},
-    s3_clients::{
-        ImportedVariable, KEY_VARIABLES, NO_PROXY_VARIABLES, PROFILE_VARIABLES, PROXY_VARIABLES,
-        exempts_listener,
-    },
+    s3_clients::{ImportedVariable, KEY_VARIABLES, TLS_HOST_VARIABLE, find_conflict},
 };
 
 /// The variables by container. It does not implement `Debug`, because the values include secrets.
@@ -39,7 +37,16 @@ impl EnvFrom {
         imported
     }
 
-    /// Returns a variable of the AWS identity. The injector passes on those of one container only.
+    /// Returns the keys of each container that has some.
+    pub fn keys(&self) -> impl Iterator<Item = Credentials> {
+        self.0.values().filter_map(|variables| {
+            let [key, secret] = KEY_VARIABLES.map(|name| variables.get(name));
+            let token = variables.get("AWS_SESSION_TOKEN").map(str::to_owned);
+            Some(Credentials::new(key?, secret?, token, None, "sidecar"))
+        })
+    }
+
+    /// Returns a variable of the AWS role. The injector passes on those of one container only.
     pub(super) fn identity_variable(&self, name: &str) -> Option<&str> {
         self.0.values().find_map(|variables| variables.get(name))
     }
@@ -47,40 +54,23 @@ impl EnvFrom {
     /// Returns a problem for each container that would have bypassed the listener if it had these variables in
     /// its `env`. The problems never show a value, because a proxy's URL may have a password.
     pub fn conflicts(&self) -> Vec<SidecarProblem> {
-        let mut problems = Vec::new();
-        for (container, variables) in &self.0 {
-            let conflict = |name, effect, remedy| {
-                SidecarProblem::new(
-                    Code::S3ClientConflict,
-                    format!("{name} of container {container}"),
-                    format!("container {container} gets {name} from envFrom, {effect}"),
-                    format!("{remedy}, or move {name} to env to bypass the cache"),
-                )
-            };
-            let is_exempt =
-                variables.find(&NO_PROXY_VARIABLES).is_some_and(|(_, hosts)| exempts_listener(hosts));
-            if let Some((proxy, _)) = variables.find(&PROXY_VARIABLES).filter(|_| !is_exempt) {
-                let effect = "so its S3 calls for 127.0.0.1 may go to that proxy and fail";
-                problems.push(conflict(proxy, effect, "add 127.0.0.1 to its NO_PROXY"));
-            }
-            let has_keys = variables.find(&KEY_VARIABLES).is_some();
-            if let Some((profile, _)) = variables.find(&PROFILE_VARIABLES).filter(|_| !has_keys) {
-                let effect = "but its S3 calls are signed as the pod instead";
-                problems.push(conflict(profile, effect, "set s3.credentialsSecret"));
-            }
-        }
-        problems
+        let tls_host = env::var(TLS_HOST_VARIABLE).ok();
+        let problems = self.0.iter().filter_map(|(container, variables)| {
+            let (name, remedy) = find_conflict(tls_host.as_deref(), |name| variables.get(name))?;
+            Some(SidecarProblem::new(
+                Code::S3ClientConflict,
+                format!("{name} of container {container}"),
+                format!("container {container} gets {name} from envFrom, so its S3 calls may fail"),
+                format!("{remedy}, or move {name} to env to bypass the cache"),
+            ))
+        });
+        problems.collect()
     }
 }
 
 impl ContainerVariables {
     fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
-    }
-
-    /// Returns the first of these variables that has a value, along with that value.
-    fn find(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
-        names.iter().find_map(|name| Some((*name, self.get(name)?)))
     }
 }
 
@@ -117,7 +107,8 @@ mod tests {
             (vec![proxy, ("app", 1, "no_proxy", "localhost, 127.0.0.1")], None),
             (vec![proxy, ("app", 1, "HTTP_PROXY", "")], None),
             (vec![profile], Some("container app gets AWS_PROFILE")),
-            (vec![profile, ("app", 1, "AWS_ACCESS_KEY_ID", "key")], None),
+            (vec![("app", 0, "AWS_USE_FIPS_ENDPOINT", "true")], Some("container app gets AWS_USE_FIPS")),
+            (vec![("app", 0, "AWS_USE_FIPS_ENDPOINT", "false")], None),
         ] {
             let problems: Vec<_> = env_from(&variables).conflicts().iter().map(ToString::to_string).collect();
             assert_eq!(problems.len(), usize::from(expected.is_some()), "{variables:?}");

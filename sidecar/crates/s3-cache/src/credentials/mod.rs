@@ -4,21 +4,26 @@
 //! [`CredentialsEndpoint`] serves them to the application.
 
 mod clock;
+mod command_key;
 mod endpoint;
 mod env_from;
 mod environment;
 pub(crate) mod http;
+mod keyring;
 pub(crate) mod keys;
 mod pod;
 mod principal;
 mod refresh;
+mod relay;
 mod signing;
 mod sts_endpoint;
 mod web_identity;
 
 pub(crate) use self::environment::EnvironmentCredentials;
 pub use self::{
+    command_key::{load_command_key, load_site_key},
     env_from::EnvFrom,
+    keyring::Keyring,
     principal::Principal,
     refresh::RefreshingCredentials,
     signing::SigningCredentials,

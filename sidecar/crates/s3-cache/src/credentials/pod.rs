@@ -28,31 +28,28 @@ use super::{
 /// The first requests wait this long in a cluster that cannot reach STS.
 const ROLE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns `None` if the environment names no identity, or only the sidecar's own endpoint.
-pub(super) fn provider_from_environment(default_region: &str) -> Option<SharedCredentialsProvider> {
-    let env_from = EnvFrom::from_process();
-    let imported = |name| env_from.identity_variable(name).map(str::to_owned);
-    let variable = |name| imported(name).or_else(|| env::var(name).ok().filter(|value| !value.is_empty()));
-    if let Some((key, secret)) = imported("AWS_ACCESS_KEY_ID").zip(imported("AWS_SECRET_ACCESS_KEY")) {
-        let token = imported("AWS_SESSION_TOKEN");
-        return Some(SharedCredentialsProvider::new(Credentials::new(key, secret, token, None, "sidecar")));
-    }
-    if env::var("AWS_ACCESS_KEY_ID").is_ok_and(|key| !key.is_empty()) {
-        return Some(SharedCredentialsProvider::new(EnvironmentVariableCredentialsProvider::new()));
-    }
-    let region = variable("AWS_REGION").unwrap_or_else(|| default_region.to_owned());
-    let sts_url = variable("AWS_ENDPOINT_URL_STS").or(variable("AWS_ENDPOINT_URL"));
-    let sts_url =
-        sts_url.unwrap_or_else(|| format!("https://sts.{}", sts_endpoint::regional_domain(&region)));
-    if let Some((role, token_file)) = variable("AWS_ROLE_ARN").zip(variable("AWS_WEB_IDENTITY_TOKEN_FILE")) {
-        return Some(SharedCredentialsProvider::new(WebIdentityProvider::for_role(
-            role, token_file, sts_url,
-        )));
-    }
-    let agent_url = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").or(variable(aws::URL_ENV_VAR))?;
-    if agent_url.ends_with(aws::CREDENTIALS_ENDPOINT_PATH) {
+/// Returns the provider for keys in the sidecar's own variables.
+pub(super) fn key_provider() -> Option<SharedCredentialsProvider> {
+    own_variable("AWS_ACCESS_KEY_ID")?;
+    Some(SharedCredentialsProvider::new(EnvironmentVariableCredentialsProvider::new()))
+}
+
+/// Returns the provider for the variables of IRSA.
+pub(super) fn role_provider(default_region: &str) -> Option<SharedCredentialsProvider> {
+    let (role, token_file) = variable("AWS_ROLE_ARN").zip(variable("AWS_WEB_IDENTITY_TOKEN_FILE"))?;
+    let (_, sts_url) = locate_sts(default_region);
+    Some(SharedCredentialsProvider::new(WebIdentityProvider::for_role(role, token_file, sts_url)))
+}
+
+/// Returns `None` if the environment names no container endpoint, or one of the sidecar's own.
+pub(super) fn agent_provider(default_region: &str) -> Option<SharedCredentialsProvider> {
+    let agent_url =
+        own_variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").or(own_variable(aws::URL_ENV_VAR))?;
+    if [aws::CREDENTIALS_ENDPOINT_PATH, aws::RELAY_ENDPOINT_PATH].iter().any(|path| agent_url.ends_with(path))
+    {
         return None;
     }
+    let (region, sts_url) = locate_sts(default_region);
     let clock_skew = ClockSkewTracker::default();
     let http = clock_skew.wrap_client(http::proxy_aware_client(TrustRoots::SystemAndBundle(None)));
     Some(SharedCredentialsProvider::new(AgentCredentials {
@@ -61,6 +58,22 @@ pub(super) fn provider_from_environment(default_region: &str) -> Option<SharedCr
         http,
         clock_skew,
     }))
+}
+
+/// Returns the region and the URL of STS.
+fn locate_sts(default_region: &str) -> (String, String) {
+    let region = variable("AWS_REGION").unwrap_or_else(|| default_region.to_owned());
+    let url = variable("AWS_ENDPOINT_URL_STS").or(variable("AWS_ENDPOINT_URL"));
+    let url = url.unwrap_or_else(|| format!("https://sts.{}", sts_endpoint::regional_domain(&region)));
+    (region, url)
+}
+
+fn variable(name: &str) -> Option<String> {
+    EnvFrom::from_process().identity_variable(name).map(str::to_owned).or_else(|| own_variable(name))
+}
+
+fn own_variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Provides credentials from a container endpoint, such as the agent of EKS Pod Identity.

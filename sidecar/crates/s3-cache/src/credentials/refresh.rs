@@ -20,6 +20,8 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
+use super::{Keyring, Principal};
+
 /// Timeout for one fetch attempt.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Credentials without an expiry are reloaded at this interval, because the files that they come from may
@@ -32,6 +34,8 @@ const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct RefreshingCredentials {
     current: Arc<ArcSwapOption<Credentials>>,
+    /// Also has the earlier credentials, which clients may still use.
+    pub(super) fetched: Arc<Keyring>,
     status: watch::Receiver<FetchStatus>,
     _task: AbortOnDropHandle<()>,
 }
@@ -49,9 +53,11 @@ impl RefreshingCredentials {
     /// Spawns the refresh task. `label` identifies the credentials in logs.
     pub fn start(label: String, provider: SharedCredentialsProvider) -> Self {
         let current = Arc::default();
+        let fetched = Arc::default();
         let (sender, status) = watch::channel(FetchStatus::Pending);
-        let task = tokio::spawn(refresh_loop(label, provider, Arc::clone(&current), sender));
-        Self { current, status, _task: AbortOnDropHandle::new(task) }
+        let task =
+            tokio::spawn(refresh_loop(label, provider, Arc::clone(&current), Arc::clone(&fetched), sender));
+        Self { current, fetched, status, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Waits for the first fetch attempt to finish.
@@ -92,6 +98,7 @@ async fn refresh_loop(
     label: String,
     provider: SharedCredentialsProvider,
     current: Arc<ArcSwapOption<Credentials>>,
+    keyring: Arc<Keyring>,
     status: watch::Sender<FetchStatus>,
 ) {
     let mut backoff = FullJitterBackoff::default();
@@ -103,9 +110,13 @@ async fn refresh_loop(
             Err(_) => Err(format!("no response within {FETCH_TIMEOUT:?}")),
         };
         let delay = match fetched {
-            Ok(keys) => {
+            Ok(mut keys) => {
                 let delay = refresh_delay(keys.expiry(), SystemTime::now());
-                current.store(Some(Arc::new(keys)));
+                // Saves each request from hashing the keys.
+                keys.set_property(Principal::for_credentials(&keys));
+                let keys = Arc::new(keys);
+                keyring.add(&keys);
+                current.store(Some(keys));
                 if status.send_replace(FetchStatus::Succeeded) != FetchStatus::Succeeded {
                     tracing::info!(keys = label, "obtained AWS credentials");
                 }

@@ -11,7 +11,7 @@ use crds::config::AwsSigv4;
 use sidecar_base::problem::Problem;
 
 use super::{
-    CredentialsEndpoint, EnvironmentCredentials, Principal, RefreshingCredentials,
+    CredentialsEndpoint, EnvFrom, EnvironmentCredentials, Principal, RefreshingCredentials,
     http::{self, TrustRoots},
     keys::FileCredentials,
     pod,
@@ -43,12 +43,25 @@ impl SigningCredentials {
                 endpoint: Arc::clone(endpoint),
                 id: fastrand::u128(..),
             })
-        } else if let Some(provider) = pod::provider_from_environment(region) {
-            provider
         } else {
-            return Ok(Self::Served(Arc::clone(endpoint)));
+            return Ok(Self::start_for_pod(label, settings, endpoint));
         };
         Ok(Self::Own(Arc::new(RefreshingCredentials::start(label, provider))))
+    }
+
+    fn start_for_pod(label: String, settings: &AwsSigv4, endpoint: &Arc<CredentialsEndpoint>) -> Self {
+        let start = |provider| Arc::new(RefreshingCredentials::start(label.clone(), provider));
+        let own = pod::key_provider().or_else(|| pod::role_provider(&settings.region)).map(start);
+        // A container's keys come last, so that no other caller acts with them while the pod has a role.
+        let container_keys = || EnvFrom::from_process().keys().next().filter(|_| endpoint.source().is_none());
+        own.or_else(|| endpoint.relay_source(&settings.region))
+            .or_else(|| Some(start(SharedCredentialsProvider::new(container_keys()?))))
+            .map_or_else(|| Self::Served(Arc::clone(endpoint)), Self::Own)
+    }
+
+    /// Returns the current and earlier credentials with this access key and session token.
+    pub fn find(&self, access_key: &str, token: Option<&str>) -> Vec<Arc<Credentials>> {
+        self.source().map(|source| source.fetched.find(access_key, token)).unwrap_or_default()
     }
 
     pub fn has_identity(&self) -> bool {

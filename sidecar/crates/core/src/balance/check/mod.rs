@@ -2,9 +2,12 @@
 
 mod batches;
 
-use std::{future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{future::Future, mem, ops::RangeInclusive, sync::Arc, time::Duration};
 
-use crds::config::{CheckSchedule, HealthCheck, ServerCheck};
+use crds::{
+    config::{CheckSchedule, HealthCheck, ServerCheck},
+    names::aws::is_s3_host,
+};
 use sidecar_net::tls::TlsClient;
 use tokio::time::{Instant, sleep_until};
 
@@ -44,6 +47,8 @@ pub(super) struct HealthCheckConfig {
     thresholds: HealthThresholds,
     /// If set, a healthy backend is checked only after a request to it fails.
     check_only_after_request_failure: bool,
+    /// If set, a new backend counts as healthy without a check.
+    skips_first_check: bool,
 }
 
 /// Transport settings for the health checks of a TCP or UDP listener. They supplement the [`ServerCheck`].
@@ -95,7 +100,21 @@ impl HealthCheckConfig {
                 unhealthy: unhealthy_threshold.max(1),
             },
             check_only_after_request_failure: false,
+            skips_first_check: false,
         }
+    }
+
+    /// Adapts the check to the name of its server. AWS replaces S3's addresses every few seconds, and removes broken ones
+    /// itself, so connecting to each one in advance shows nothing.
+    pub(super) fn for_host(self: &Arc<Self>, host: Option<&str>) -> Arc<Self> {
+        if self.probe != Probe::Tcp || !host.is_some_and(is_s3_host) {
+            return Arc::clone(self);
+        }
+        Arc::new(Self {
+            check_only_after_request_failure: true,
+            skips_first_check: true,
+            ..Self::clone(self)
+        })
     }
 
     /// Returns `true` if the check requires a replication role.
@@ -150,11 +169,12 @@ pub(super) async fn run_check_loop<C: Future<Output = Result<(), ProbeError>>>(
 ) {
     let mut health = HealthTracker::new(initial);
     let mut reported = None;
+    let mut is_skipped = config.skips_first_check && initial.is_usable();
     loop {
         let started = Instant::now();
         let sequence = subscribers.start_check();
         // Boxed, so that an idle task does not hold the memory of a running check.
-        let outcome = Box::pin(check()).await;
+        let outcome = if mem::take(&mut is_skipped) { Ok(()) } else { Box::pin(check()).await };
         let server_full = outcome.as_ref().is_err_and(ProbeError::is_server_full);
         subscribers.finish_check(sequence, CheckResult::from_outcome(&outcome));
         let result = match &outcome {

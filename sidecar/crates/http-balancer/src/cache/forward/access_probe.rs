@@ -4,33 +4,28 @@
 //! request is repeated with the condition, and must be denied again.
 //!
 //! A server with open objects never yields a verdict that way. Its reads are authorized by the caller's own request for
-//! the first byte instead, where the range can be changed.
-
-use std::{mem, ops::Range};
+//! the [first byte](super::first_byte) instead, where the range can be changed.
 
 use sidecar_core::balance::Backend;
 use sidecar_http_types::message::{Framing, RequestEdits, RequestHead, ResponseHead};
 
-use super::{CacheForwarder, fetch::Unconfirmed, partial::PART_ONLY_STATUSES};
+use super::{CacheForwarder, first_byte::exceeds_first_byte};
 use crate::{
     cache::{
-        compose,
         control::is_one_of,
         key,
-        reason::MissReason,
-        record::ObjectRecord,
         trust::{ServerId, Verdict},
     },
     metrics::BackendCounters,
+    sign::Caller,
     upstream::{
         ForwardError, UpstreamExchange, UpstreamRequest,
-        read::{self, FetchMode, ResumePlan, Transfer},
+        read::{self, FetchMode, Transfer},
     },
 };
 
 /// Identifies probes to the backend's operator.
 const PROBE_LINE: &[u8] = b"Sidecar-Probe: access\r\n";
-const FIRST_BYTE: Range<u64> = 0..1;
 const MAX_PROBE_REQUESTS: u32 = 3;
 /// A larger body is not read, which costs the connection.
 const MAX_PROBE_BODY_BYTES: u64 = 2048;
@@ -107,29 +102,6 @@ impl CacheForwarder<'_> {
             })
     }
 
-    /// Like [`Self::confirm`], with a request for the first byte, which any server authorizes.
-    pub(super) async fn confirm_with_first_byte(
-        &mut self,
-        cached: &ObjectRecord,
-        resume: ResumePlan,
-    ) -> Result<Result<ResponseHead, Unconfirmed>, ForwardError> {
-        let request = resume.request_for(&FIRST_BYTE, self.upstream_request);
-        let exchange = self.send(request.as_upstream_request()).await?;
-        if !PART_ONLY_STATUSES.contains(&self.response.status) {
-            return Ok(Err(Unconfirmed::Answered(Box::new(exchange))));
-        }
-        let response = mem::take(self.response);
-        exchange.record_status(response.status);
-        self.discard_body(exchange, &response).await;
-        if let Some(server) = self.last_server().filter(|_| exceeds_first_byte(&response)) {
-            self.cache.trust.forget_open_server(server);
-        }
-        let is_confirmed =
-            resume.match_part(&response, &FIRST_BYTE).is_some() && cached.version.is_confirmed_by(&response);
-        let update = compose::copy_gap_headers(&response).filter(|_| is_confirmed);
-        Ok(update.ok_or(Unconfirmed::Repeat(MissReason::Changed)))
-    }
-
     /// Saves a later probe if the origin has just sent the object to a caller without credentials.
     pub(super) fn record_if_read_anonymously(&self) {
         let request = self.request();
@@ -137,7 +109,7 @@ impl CacheForwarder<'_> {
             |name: &[u8]| is_one_of(name, &COPIED_HEADERS) || is_one_of(name, &ANONYMOUS_HEADERS);
         if !self.is_public
             && matches!(self.response.status, 200 | 206)
-            && self.upstream_request.signers.is_none()
+            && !self.upstream_request.is_signed_by_sidecar()
             && self.upstream_request.edits.extra_lines.is_empty()
             && !key::is_presigned(request)
             && request.fields.end_to_end().all(|(name, _)| is_anonymous(name))
@@ -155,7 +127,7 @@ impl CacheForwarder<'_> {
         }
     }
 
-    fn last_server(&self) -> Option<ServerId> {
+    pub(super) fn last_server(&self) -> Option<ServerId> {
         let selected = self.client.context.backend.borrow();
         Some(ServerId::new(selected.as_ref()?.backend(), self.request().host()))
     }
@@ -167,13 +139,17 @@ impl CacheForwarder<'_> {
         condition: &[u8],
     ) -> Result<Option<Verdict>, ProbeError> {
         let original = self.upstream_request;
-        let request = self.anonymous_request(backend).ok_or(ProbeError::Interrupted)?;
-        // Setting the host keeps the site's own from replacing it.
-        let edits = RequestEdits {
-            host: str::from_utf8(request.host()).ok().filter(|host| !host.is_empty()),
-            ..RequestEdits::default()
+        let request = self.anonymous_request().ok_or(ProbeError::Interrupted)?;
+        let anonymous = UpstreamRequest {
+            request: &request,
+            edits: RequestEdits { host: original.edits.host, ..RequestEdits::default() },
+            // These only address an anonymous request. Any others would sign it.
+            signers: original
+                .signers
+                .filter(|signers| signers.for_site(&backend.site).is_some_and(|signer| signer.is_pod())),
+            caller: &Caller::Anonymous,
+            ..original
         };
-        let anonymous = UpstreamRequest { request: &request, edits, signers: None, ..original };
         let denial = match self.send_probe(backend.id, anonymous, b"").await? {
             200 => return Ok(None),
             206 => {
@@ -195,19 +171,11 @@ impl CacheForwarder<'_> {
         }
     }
 
-    /// Builds a request for the object's first byte, with the host and path that `backend` saw.
-    fn anonymous_request(&self, backend: &Backend<BackendCounters>) -> Option<RequestHead> {
-        let UpstreamRequest { request, edits, signers, .. } = self.upstream_request;
-        let signers = signers.filter(|signers| {
-            signers.for_site(&backend.site).is_some() && !request.signature().is_presigned_url()
-        });
-        let address = signers.map(|signers| signers.address(backend, request, &edits)).transpose().ok()?;
-        let edits = match &address {
-            Some(address) => address.apply(RequestEdits { signature_lines: Some(&[]), ..edits }),
-            None => RequestEdits { host: backend.host_override.as_deref(), ..edits },
-        };
+    /// Builds a request for the object's first byte.
+    fn anonymous_request(&self) -> Option<RequestHead> {
+        let UpstreamRequest { request, edits, .. } = self.upstream_request;
         let target = key::unsigned_target(request, edits.path.unwrap_or(request.path()));
-        let mut text = [b"GET ", &target[..], b" HTTP/1.1\r\nHost: ", request.upstream_host(&edits)].concat();
+        let mut text = [b"GET ", &target[..], b" HTTP/1.1\r\nHost: ", request.host()].concat();
         for (name, value) in request.fields.end_to_end() {
             if is_one_of(name, &COPIED_HEADERS) {
                 text.extend([b"\r\n", name, b": ", value].concat());
@@ -247,7 +215,7 @@ impl CacheForwarder<'_> {
         Ok(if exceeds_first_byte(&response) { 200 } else { response.status })
     }
 
-    async fn discard_body(&mut self, mut exchange: UpstreamExchange, response: &ResponseHead) {
+    pub(super) async fn discard_body(&mut self, mut exchange: UpstreamExchange, response: &ResponseHead) {
         let stream = &mut exchange.connection.stream;
         let is_complete = match response.framing {
             Framing::None => true,
@@ -261,10 +229,4 @@ impl CacheForwarder<'_> {
         };
         exchange.finish(is_complete && response.keep_alive);
     }
-}
-
-/// Returns `true` if a server may have sent more than the first byte. BusyBox reads `bytes=0-0` as the whole object,
-/// and is then treated like a server that ignores ranges.
-fn exceeds_first_byte(response: &ResponseHead) -> bool {
-    response.status == 206 && !matches!(response.framing, Framing::Length(1))
 }

@@ -1,6 +1,6 @@
 //! Sends reads to the origin, and stores or revalidates cached responses along the way.
 //!
-//! If the requested range is known to be cached, a conditional request goes to the origin while the read
+//! If the requested range is known to be cached, the origin is asked to confirm the version while the read
 //! starts. Otherwise the request is forwarded unchanged, and the object is looked up in the store's index at
 //! the same time.
 
@@ -21,15 +21,16 @@ use crate::{
         request::{CacheAction, RequestedRange},
         storage::{BodyRead, CacheFillTap, ReadMode},
         version::{StoragePolicy, VersionMetadata},
+        volatility::Volatility,
     },
     upstream::{ForwardError, UpstreamExchange, UpstreamRequest},
 };
 
-/// Why a conditional request did not show that the caller may read the cached version.
+/// Why the origin did not show that the caller may read the cached version.
 pub(super) enum Unconfirmed {
-    /// The origin sent this response instead of a 304.
+    /// The origin sent this response instead of a confirmation.
     Answered(Box<UpstreamExchange>),
-    /// The request must be repeated without the condition.
+    /// The request must be sent unchanged.
     Repeat(MissReason),
 }
 
@@ -73,6 +74,12 @@ impl CacheForwarder<'_> {
         self.record_miss(if is_head { MissReason::UncacheableRequest } else { MissReason::SmallRange }, None);
         self.select_key_for_response();
         self.storage.evict_if_outdated(self.key, self.response);
+        // Many clients send a HEAD first, which reveals headers that an object has gained since it was stored.
+        if let Some(cached) = self.confirmed_record(self.response).filter(|_| self.response.status < 300)
+            && Volatility::from_response(self.response) > cached.volatility().max(Volatility::Constant)
+        {
+            self.apply_revalidation(&cached, self.response);
+        }
         self.record_grant(self.response);
         Ok(exchange)
     }
@@ -172,18 +179,21 @@ impl CacheForwarder<'_> {
             self.grant(&update);
             return Ok(exchange);
         }
-        self.fall_back_to_origin(self.storage.handle_failed_read(self.key)).await
+        let reason = self.storage.handle_failed_read(self.key);
+        let exchange = self.send_to_origin().await?;
+        Ok(self.forward_and_store(exchange, reason))
     }
 
-    /// Sends the client's request with `condition`, while `read` starts. Returns a 304 that confirms the version
-    /// and authorizes the caller.
+    /// Sends the client's request with `condition` or for the first byte, while `read` starts. Returns a response that
+    /// confirms the version and authorizes the caller.
     pub(super) async fn confirm(
         &mut self,
         cached: &ObjectRecord,
         condition: &[u8],
         read: Option<&mut BodyRead>,
     ) -> Result<Result<ResponseHead, Unconfirmed>, ForwardError> {
-        if self.are_all_backends_distrusted() {
+        let needs_all_headers = self.needs_all_headers(cached);
+        if !needs_all_headers && self.are_all_backends_distrusted() {
             return Ok(Err(Unconfirmed::Repeat(MissReason::Untrusted304)));
         }
         if let Some(variant) =
@@ -192,20 +202,20 @@ impl CacheForwarder<'_> {
             // Another sidecar may have stored this request's own variant.
             let _ = self.storage.start_index_lookup(variant);
         }
-        if self.expects_probe()
-            && let Some(resume) = self.resume_plan(cached).filter(|resume| !resume.is_range_signed)
+        if (needs_all_headers || self.expects_probe())
+            && let Some(resume) = self.first_byte_plan(cached)
         {
-            return Box::pin(self.confirm_with_first_byte(cached, resume)).await;
+            return self.confirm_with_first_byte(cached, resume, read).await;
+        }
+        if needs_all_headers {
+            return Ok(Err(Unconfirmed::Repeat(MissReason::RequestHeaders)));
         }
         let extra = [self.upstream_request.edits.extra_lines, condition].concat();
         let upstream_request = UpstreamRequest {
             edits: RequestEdits { extra_lines: &extra, ..self.upstream_request.edits },
             ..self.upstream_request
         };
-        let exchange = match (read, pin!(self.send(upstream_request))) {
-            (Some(read), sending) => read.prefetch_during(sending).await?,
-            (None, sending) => sending.await?,
-        };
+        let exchange = self.send_while_reading(upstream_request, read).await?;
         if self.response.status == 412 && self.request().fields.get("if-match").is_some() {
             // Either the object has changed, or the origin rejects the client's `If-Match` combined with our
             // `If-None-Match`.
@@ -228,6 +238,17 @@ impl CacheForwarder<'_> {
         Ok(Ok(update))
     }
 
+    pub(super) async fn send_while_reading(
+        &mut self,
+        request: UpstreamRequest<'_>,
+        read: Option<&mut BodyRead>,
+    ) -> Result<UpstreamExchange, ForwardError> {
+        match (read, pin!(self.send(request))) {
+            (Some(read), sending) => read.prefetch_during(sending).await,
+            (None, sending) => sending.await,
+        }
+    }
+
     pub(super) async fn handle_unconfirmed(
         &mut self,
         cause: Unconfirmed,
@@ -239,17 +260,11 @@ impl CacheForwarder<'_> {
             }
             Unconfirmed::Answered(exchange) => Ok(self.forward_and_store(*exchange, MissReason::Changed)),
             // A large body still comes from the cache.
-            Unconfirmed::Repeat(MissReason::Untrusted304) => {
+            Unconfirmed::Repeat(reason) => {
                 let exchange = self.send_to_origin().await?;
-                Ok(self.relay_uncached_part(exchange, MissReason::Untrusted304).await)
+                Ok(self.relay_uncached_part(exchange, reason).await)
             }
-            Unconfirmed::Repeat(reason) => self.fall_back_to_origin(reason).await,
         }
-    }
-
-    async fn fall_back_to_origin(&mut self, reason: MissReason) -> Result<UpstreamExchange, ForwardError> {
-        let exchange = self.send_to_origin().await?;
-        Ok(self.forward_and_store(exchange, reason))
     }
 
     /// Forwards the request unchanged. If the response turns out to be cached, its body is served from the
@@ -274,24 +289,26 @@ impl CacheForwarder<'_> {
 
     /// Determines why the cache did not serve the request, after the origin has responded.
     fn miss_reason(&mut self) -> MissReason {
-        // A reader's store is its group, which has not answered.
+        // A reader's store is its group, which has not answered, or which serves only requests that this sidecar signs.
         if self.cache.settings.is_group_reader() && !self.is_public {
-            return MissReason::StoreDown;
+            let is_excluded = self.cache.signs_as_pod() && !self.upstream_request.is_signed_by_sidecar();
+            return if is_excluded { MissReason::UncacheableRequest } else { MissReason::StoreDown };
         }
         let Some(cached) = self.select_record() else { return MissReason::FirstRead };
         let range = self.evaluate(&cached).map(|answer| answer.body_range(cached.version.size));
         self.storage.miss_reason(&cached, range)
     }
 
-    /// Applies the headers of a 304 to a cached object, or evicts the object if it is no longer cacheable.
-    fn apply_revalidation(&self, cached: &ObjectRecord, update: &ResponseHead) {
+    /// Applies the headers of a response that confirms a cached object, or evicts the object if it is no longer cacheable.
+    pub(super) fn apply_revalidation(&self, cached: &ObjectRecord, update: &ResponseHead) {
         if CacheControl::from_headers(&update.fields).forbids_shared_caching() {
             return self.storage.evict(self.key);
         }
-        // Update the cached headers only for objects under a public prefix. For all other objects, the next
-        // 304 supplies these headers again.
-        if self.is_public
-            && let Some(refreshed) = cached.refreshed(self.request(), &update.fields, self.salt)
+        // Only hits without a request need the new headers. All others get them from their own confirmation.
+        if (self.is_public
+            || self.ticket.is_some()
+            || Volatility::from_response(update) > cached.volatility())
+            && let Some(refreshed) = cached.refreshed(self.request(), update, self.salt)
         {
             self.storage.refresh(self.key, refreshed);
             self.evict_if_overtaken();
@@ -378,9 +395,9 @@ impl CacheForwarder<'_> {
             |previous| {
                 match previous.filter(|previous| previous.id() == version.store_version_id()) {
                     // The new response determines the object's freshness.
-                    Some(same) if same.version.has_checksums || !version.has_checksums => same
-                        .refreshed(request, &self.response.fields, policy.salt)
-                        .or_else(|| Some(same.clone())),
+                    Some(same) if same.version.has_checksums || !version.has_checksums => {
+                        same.refreshed(request, self.response, policy.salt).or_else(|| Some(same.clone()))
+                    }
                     same => ObjectRecord::from_response(self.key, version, self.response, same, now),
                 }
             },
@@ -407,7 +424,11 @@ impl CacheForwarder<'_> {
         let is_conclusive = match response.status {
             200 | 206 => true,
             // Without an ETag, the client's own condition may refer to another version.
-            304 => response.fields.get("etag").is_some() && self.is_last_backend_trusted() == Some(true),
+            304 => {
+                response.fields.get("etag").is_some()
+                    && self.is_last_backend_trusted() == Some(true)
+                    && self.confirmed_record(response).is_some_and(|cached| !self.needs_all_headers(&cached))
+            }
             _ => false,
         };
         if is_conclusive {
@@ -416,7 +437,7 @@ impl CacheForwarder<'_> {
     }
 
     /// Lets the caller read the cached version that `response` confirms, if `revalidateAfter` is set.
-    fn grant(&self, response: &ResponseHead) {
+    pub(super) fn grant(&self, response: &ResponseHead) {
         // A sender's shorter time limits only its own use of the grant.
         let (Some(ticket), Some(lifetime)) = (&self.ticket, self.cache.grant_lifetime()) else { return };
         let record = self.confirmed_record(response);

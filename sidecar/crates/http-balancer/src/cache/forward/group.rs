@@ -5,7 +5,7 @@
 
 use std::{ops::Range, rc::Rc, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use sidecar_http_types::message::{Framing, HeaderFields, Method, ResponseHead};
+use sidecar_http_types::message::{Framing, Method, ResponseHead};
 
 use super::{
     CacheForwarder,
@@ -46,7 +46,7 @@ impl CacheForwarder<'_> {
         let Some(client) = &self.group else { return };
         // Unlike the nodes of an S3 store, several web servers may disagree about an ETag.
         let has_one_etag = key::is_signed(request)
-            || self.upstream_request.signers.is_some()
+            || self.upstream_request.is_signed_by_sidecar()
             || self.upstream.backends().picker.backends.len() == 1;
         self.striped_read = match action {
             _ if !has_one_etag || !can_use_if_match(request) => None,
@@ -250,7 +250,7 @@ impl CacheForwarder<'_> {
         })?;
         let version = &pending.record.version;
         version.etag.as_deref().filter(|etag| version.is_strong && EtagDigest::new(etag) == authorized)?;
-        self.serve(pending, ServeReason::Granted { age: Duration::ZERO, headers: &HeaderFields::default() })
+        self.serve(pending, ServeReason::Granted { age: Duration::ZERO, headers: &ResponseHead::default() })
             .await
     }
 }

@@ -7,6 +7,7 @@
 
 mod access_probe;
 mod fetch;
+mod first_byte;
 mod group;
 mod partial;
 mod remote_spans;
@@ -46,6 +47,7 @@ use super::{
 use crate::{
     downstream::Downstream,
     metrics::CacheResult,
+    sign::Caller,
     stream::RequestUpload,
     upstream::{
         ForwardError, PinnedConnection, Upstream, UpstreamExchange, UpstreamRequest,
@@ -72,6 +74,9 @@ pub(crate) async fn forward(
     response: &mut ResponseHead,
     CacheCall { cache, group, request, origin_result }: CacheCall<'_>,
 ) -> Result<UpstreamExchange, ForwardError> {
+    // A grant goes by the access key, which a caller can name without having its secret.
+    let grant_lifetime =
+        request.grant_lifetime.filter(|_| !matches!(upstream_request.caller, Caller::Foreign));
     let mut forwarder = CacheForwarder {
         upstream,
         client,
@@ -88,7 +93,7 @@ pub(crate) async fn forward(
         key: request.key,
         is_public: request.is_public,
         salt: cache.storage.origin.salt(),
-        grant_lifetime: request.grant_lifetime,
+        grant_lifetime,
         part_number: match request.action {
             CacheAction::ReadPart(number) => Some(number),
             _ => None,
@@ -133,7 +138,7 @@ pub(crate) async fn forward(
             exchange = Box::pin(forwarder.fetch(request.action)).await?;
         }
     }
-    if request.grant_lifetime.is_some() && !forwarder.admit_version() {
+    if grant_lifetime.is_some() && !forwarder.admit_version() {
         exchange.record_status(forwarder.response.status);
         exchange.report_completion();
         return Err(ForwardError::Rejected(Rejection::object_changed()));
@@ -202,12 +207,17 @@ impl<'a> CacheForwarder<'a> {
     async fn resolve_principal(&mut self) {
         if let (Some(sites), Some(signers)) = (&self.cache.signed_sites, self.upstream_request.signers)
             && self.principal.is_none()
+            && self.upstream_request.is_signed_by_sidecar()
             && !self.is_public
             && (self.grant_lifetime.is_some() || sites.as_pod && self.group.is_some())
             && !self.request().signature().is_presigned_url()
         {
-            self.principal =
-                self.client.deadlines.with_total_timeout(Box::pin(sites.principal(signers))).await.flatten();
+            self.principal = self
+                .client
+                .deadlines
+                .with_total_timeout(Box::pin(sites.principal(signers, self.upstream_request.caller)))
+                .await
+                .flatten();
         }
     }
 

@@ -62,7 +62,12 @@ impl CacheForwarder<'_> {
                 return Ok(None);
             };
             match self.confirm(&record, &condition, None).await? {
-                Ok(update) => authorization = Some(update),
+                Ok(update) => {
+                    // The answers to the fill key must not become the caller's grant.
+                    self.grant(&update);
+                    self.ticket = None;
+                    authorization = Some(update);
+                }
                 Err(unconfirmed) => return self.handle_unconfirmed(unconfirmed).await.map(Some),
             }
         }
@@ -124,10 +129,9 @@ impl CacheForwarder<'_> {
         cache_status: &'static str,
     ) -> Option<()> {
         let request = self.request();
-        let update = authorization.or_else(|| compose::copy_gap_headers(self.response))?;
         let parts = CachedResponseParts {
             stored: &record.head,
-            revalidation_headers: Some(&update.fields),
+            update: Some(authorization.as_ref().unwrap_or(self.response)),
             answer: self.evaluate(record)?,
             size: record.version.size,
             age: None,
@@ -135,7 +139,8 @@ impl CacheForwarder<'_> {
             cache_status,
             request,
         };
-        self.response.parse(&parts.serialize_head(), request).ok()?.map(drop)
+        let head = parts.serialize_head();
+        self.response.parse(&head, request).ok()?.map(drop)
     }
 
     /// Relays the origin's response to the client's own range, up to the byte from which the cache has the rest.
@@ -159,6 +164,7 @@ impl CacheForwarder<'_> {
             {
                 origin.record_status(self.response.status);
                 origin.report_completion();
+                self.apply_revalidation(&record, self.response);
                 self.record_grant(self.response);
                 self.response.add_header("Cache-Status", compose::STATUS_BODY_FROM_STORE);
                 self.record_hit(CacheResult::Hit);

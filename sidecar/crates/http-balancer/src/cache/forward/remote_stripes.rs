@@ -105,7 +105,7 @@ impl GroupRead {
     /// Signs for the first backend. Validation ensures that they all have the same host.
     async fn sign(&self, request: &UpstreamRequest<'_>) -> Option<Vec<u8>> {
         let backend = Arc::clone(self.signed_for.as_ref()?.backends().picker.backends.first()?);
-        request.signers?.signature_lines(&backend, request.request, &request.edits).await
+        request.signers?.signature_lines(&backend, request.request, &request.edits, request.caller).await
     }
 }
 

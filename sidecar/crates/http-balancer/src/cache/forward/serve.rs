@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use sidecar_http_types::message::{HeaderFields, Method, ResponseHead};
+use sidecar_http_types::message::{Method, ResponseHead};
 use sidecar_s3_cache::PendingLookup;
 use tokio::time::timeout;
 
@@ -19,6 +19,7 @@ use crate::{
         key,
         record::ObjectRecord,
         storage::{BodyRead, ReadMode},
+        volatility::Volatility,
     },
     metrics::CacheResult,
     stream::CachedBodyStream,
@@ -44,7 +45,7 @@ pub(super) enum ServeReason<'a> {
     /// The object is under a public prefix, and it is fresh or no backend responds.
     Public { age: Duration },
     /// The caller has a grant, with these headers of its own.
-    Granted { age: Duration, headers: &'a HeaderFields },
+    Granted { age: Duration, headers: &'a ResponseHead },
 }
 
 impl CacheForwarder<'_> {
@@ -137,13 +138,16 @@ impl CacheForwarder<'_> {
         if request.method == Method::Head {
             return self.serve_granted_head(&grant, &ticket);
         }
-        let headers = grants.own_headers(&ticket).unwrap_or_default();
-        let record =
-            self.select_record().filter(|record| grants.covers(&grant, &ticket, &headers, Some(record)))?;
+        let record = self.select_record()?;
+        let is_granted = |headers: &ResponseHead| grants.covers(&grant, &ticket, headers, Some(&record));
+        // The stored ones serve a caller whose own headers were the same, but have left memory.
+        let headers = Some(grants.own_headers(&ticket).unwrap_or_default())
+            .filter(is_granted)
+            .or_else(|| compose::copy_volatile_headers(&record.head).filter(is_granted))?;
         let pending = self
             .start_read(&record, ReadMode::Confirmed)
             .or_else(|| self.start_granted_prefix_read(&record))?;
-        self.serve(pending, ServeReason::Granted { age: grant.age, headers: &headers.fields }).await
+        self.serve(pending, ServeReason::Granted { age: grant.age, headers: &headers }).await
     }
 
     /// Starts an open range without the origin. The object must be immutable, because a stale start could not be
@@ -160,9 +164,11 @@ impl CacheForwarder<'_> {
         let grants = &self.cache.grants;
         let record = self.select_record();
         let own_headers = grants.own_headers(ticket);
+        let stored = own_headers.as_ref().or(record.as_ref().map(|record| &*record.head))?;
+        let volatile = compose::copy_volatile_headers(stored).filter(|_| own_headers.is_none());
         let parts = CachedResponseParts {
-            stored: own_headers.as_ref().or(record.as_ref().map(|record| &*record.head))?,
-            revalidation_headers: None,
+            stored,
+            update: volatile.as_ref(),
             answer: Answer::HeadOnly,
             size: 0,
             age: Some(grant.age),
@@ -184,6 +190,10 @@ impl CacheForwarder<'_> {
     }
 
     fn servable_age(&self, record: &ObjectRecord, allow_stale: bool) -> Option<Duration> {
+        // Only the origin knows which restricted headers an S3 client may see.
+        if !allow_stale && record.volatility() == Volatility::Restricted && key::is_signed(self.request()) {
+            return None;
+        }
         record.version.age_if_servable(self.request(), self.salt, SystemTime::now(), allow_stale)
     }
 
@@ -223,12 +233,14 @@ impl CacheForwarder<'_> {
         let is_partial =
             body.range != self.local_part(&record.version, answer.body_range(record.version.size));
         let exchange = self.open_answer(&record, &answer, body).await?;
-        let (revalidation_headers, age, cache_status, result) = match reason {
-            ServeReason::Revalidated(update) if is_partial => {
-                (Some(&update.fields), None, compose::partial_hit_status(false), CacheResult::Hit)
-            }
+        let (update, age, cache_status, result) = match reason {
             ServeReason::Revalidated(update) => {
-                (Some(&update.fields), None, compose::STATUS_REVALIDATED, CacheResult::Hit)
+                let cache_status = match update.status {
+                    _ if is_partial => compose::partial_hit_status(false),
+                    304 => compose::STATUS_REVALIDATED,
+                    _ => compose::STATUS_BODY_FROM_STORE,
+                };
+                (Some(update), None, cache_status, CacheResult::Hit)
             }
             ServeReason::Public { age } => (None, Some(age), compose::STATUS_HIT, CacheResult::Fresh),
             ServeReason::Granted { age, headers } => {
@@ -238,7 +250,7 @@ impl CacheForwarder<'_> {
         let request = self.request();
         let parts = CachedResponseParts {
             stored: &record.head,
-            revalidation_headers,
+            update,
             answer,
             size: record.version.size,
             age,

@@ -171,7 +171,7 @@ fn revalidation_refreshes_freshness() {
         let mut head = ResponseHead::default();
         let stored = parse_heads("", "200", &lines).1;
         let update_head = parse_heads("", "304", update).1;
-        let text = compose::refresh_stored_head(&stored, &update_head.fields, &request);
+        let text = compose::refresh_stored_head(&stored, &update_head, &request);
         head.parse(&text, &request).unwrap().unwrap();
         let refreshed = version.clone().refreshed(
             &request,

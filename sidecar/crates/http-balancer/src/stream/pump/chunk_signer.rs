@@ -1,4 +1,5 @@
-//! Replaces the signatures in an `aws-chunked` body, which are chained to the request's signature. Performs no I/O.
+//! Verifies and replaces the signatures in an `aws-chunked` body, which are chained to the request's signature.
+//! Performs no I/O.
 //!
 //! All other bytes stay as they are, and so do the body's length and its trailing checksum. A signature precedes its
 //! chunk, so one chunk at a time is held in memory.
@@ -11,18 +12,28 @@ use ring::{
     hmac,
 };
 use sidecar_http_types::message::{ChunkError, MAX_SIGNED_BODY_BYTES};
+use subtle::ConstantTimeEq;
 
 const SIGNATURE_LEN: usize = 64;
 /// The limit for a size line, and for all trailers together.
 const MAX_METADATA_BYTES: usize = 4096;
-const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+pub(crate) const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+
+/// Computes the signatures of one signer's chunks, each of which depends on the previous one.
+#[derive(Debug, Clone)]
+pub(crate) struct SignatureChain {
+    pub(crate) key: hmac::Key,
+    /// The request's timestamp and credential scope, on two lines.
+    pub(crate) time_and_scope: String,
+    /// At first, this is the signature of the request.
+    pub(crate) previous_signature: String,
+}
 
 #[derive(Debug)]
 pub(crate) struct ChunkSigner {
-    key: hmac::Key,
-    /// The request's timestamp and credential scope, on two lines.
-    time_and_scope: String,
-    previous_signature: String,
+    own: SignatureChain,
+    /// Set if the sidecar holds the caller's secret key.
+    caller: Option<SignatureChain>,
     state: State,
     /// The incomplete line or chunk.
     pending: Vec<u8>,
@@ -41,15 +52,20 @@ enum State {
     },
 }
 
+impl SignatureChain {
+    fn next_signature(&mut self, kind: &str, hashes: &str) -> &[u8] {
+        let text = format!(
+            "AWS4-HMAC-SHA256-{kind}\n{}\n{}\n{hashes}",
+            self.time_and_scope, self.previous_signature
+        );
+        self.previous_signature = hex::encode(hmac::sign(&self.key, text.as_bytes()));
+        self.previous_signature.as_bytes()
+    }
+}
+
 impl ChunkSigner {
-    pub(crate) fn new(signing_key: &[u8], time_and_scope: String, request_signature: String) -> Self {
-        Self {
-            key: hmac::Key::new(hmac::HMAC_SHA256, signing_key),
-            time_and_scope,
-            previous_signature: request_signature,
-            state: State::SizeLine,
-            pending: Vec::new(),
-        }
+    pub(crate) fn new(own: SignatureChain, caller: Option<SignatureChain>) -> Self {
+        Self { own, caller, state: State::SizeLine, pending: Vec::new() }
     }
 
     /// Consumes a prefix of `input`. Returns its length, and the bytes that are now ready to send.
@@ -79,7 +95,7 @@ impl ChunkSigner {
             &mut State::Data { line_len, .. } => {
                 let data = self.pending[line_len..].strip_suffix(b"\r\n").ok_or(ChunkError::Malformed)?;
                 let hashes = format!("{EMPTY_SHA256}\n{}", hex::encode(digest(&SHA256, data)));
-                self.sign_line(line_len, "PAYLOAD", &hashes);
+                self.sign_line(line_len, "PAYLOAD", &hashes)?;
                 self.state = State::SizeLine;
             }
             _ if self.pending.len() > MAX_METADATA_BYTES => return Err(ChunkError::TooLarge),
@@ -93,7 +109,7 @@ impl ChunkSigner {
                         if signature.trim().len() == SIGNATURE_LEN =>
                     {
                         let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
-                        self.sign_line(self.pending.len(), "TRAILER", &hash);
+                        self.sign_line(self.pending.len(), "TRAILER", &hash)?;
                     }
                     Some(_) if canonical.len() + line.len() > MAX_METADATA_BYTES => {
                         return Err(ChunkError::TooLarge);
@@ -116,7 +132,7 @@ impl ChunkSigner {
             return Err(ChunkError::TooLarge);
         }
         if size == 0 {
-            self.sign_line(line_len, "PAYLOAD", &format!("{EMPTY_SHA256}\n{EMPTY_SHA256}"));
+            self.sign_line(line_len, "PAYLOAD", &format!("{EMPTY_SHA256}\n{EMPTY_SHA256}"))?;
             self.state = State::Trailers { canonical: String::new() };
         } else {
             self.pending.reserve_exact(size + 2);
@@ -125,15 +141,17 @@ impl ChunkSigner {
         Ok(size == 0)
     }
 
-    /// Overwrites the signature that the first pending line ends with.
-    fn sign_line(&mut self, line_len: usize, kind: &str, hashes: &str) {
-        let text = format!(
-            "AWS4-HMAC-SHA256-{kind}\n{}\n{}\n{hashes}",
-            self.time_and_scope, self.previous_signature
-        );
-        self.previous_signature = hex::encode(hmac::sign(&self.key, text.as_bytes()));
+    /// Verifies and overwrites the signature that the first pending line ends with.
+    fn sign_line(&mut self, line_len: usize, kind: &str, hashes: &str) -> Result<(), ChunkError> {
         let end = self.pending[..line_len].trim_ascii_end().len();
-        self.pending[end - SIGNATURE_LEN..end].copy_from_slice(self.previous_signature.as_bytes());
+        let signature = &mut self.pending[end - SIGNATURE_LEN..end];
+        if let Some(caller) = &mut self.caller
+            && caller.next_signature(kind, hashes).ct_ne(signature).into()
+        {
+            return Err(ChunkError::WrongSignature);
+        }
+        signature.copy_from_slice(self.own.next_signature(kind, hashes));
+        Ok(())
     }
 }
 
@@ -149,12 +167,20 @@ mod tests {
     use super::*;
 
     /// Uses the key and the time of the examples in the S3 API reference.
-    fn sign(seed: &str, body: &str, read_size: usize) -> Result<String, ChunkError> {
+    fn chain(seed: &str) -> SignatureChain {
         let time = UNIX_EPOCH + Duration::from_secs(1_369_353_600);
         let secret = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
         let key = aws_sigv4::sign::v4::generate_signing_key(secret, time, "us-east-1", "s3");
         let scope = "20130524T000000Z\n20130524/us-east-1/s3/aws4_request";
-        let mut signer = ChunkSigner::new(key.as_ref(), scope.to_owned(), seed.to_owned());
+        let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_ref());
+        SignatureChain { key, time_and_scope: scope.to_owned(), previous_signature: seed.to_owned() }
+    }
+
+    fn sign(seed: &str, body: &str, read_size: usize) -> Result<String, ChunkError> {
+        pump(ChunkSigner::new(chain(seed), None), body, read_size)
+    }
+
+    fn pump(mut signer: ChunkSigner, body: &str, read_size: usize) -> Result<String, ChunkError> {
         let mut output = Vec::new();
         let mut rest = body.as_bytes();
         while !rest.is_empty() {
@@ -184,6 +210,11 @@ mod tests {
         ]);
         for read_size in [1, 87, 4096, usize::MAX] {
             assert!(sign(seed, &body([EMPTY_SHA256; 4]), read_size).unwrap() == expected, "{read_size}");
+        }
+        let verify = |body: &str| pump(ChunkSigner::new(chain(""), Some(chain(seed))), body, 4096).map(drop);
+        assert_eq!(verify(&expected), Ok(()));
+        for (part, altered) in [("aa\r", "ab\r"), ("sOO8", "tOO8"), ("2ca2", "3ca2")] {
+            assert_eq!(verify(&expected.replace(part, altered)), Err(ChunkError::WrongSignature), "{part}");
         }
     }
 

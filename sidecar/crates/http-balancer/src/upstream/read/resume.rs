@@ -83,6 +83,7 @@ impl ResumePlan {
     /// Allows changing a signed range if the sidecar replaces the signature, whichever backend it picks.
     pub(crate) fn with_signers(mut self, upstream: &Upstream, request: &UpstreamRequest<'_>) -> Self {
         if let Some(signers) = request.signers
+            && request.is_signed_by_sidecar()
             && !self.is_opaque()
             && request.request.signature().is_in_authorization()
             && !request.request.signature().is_presigned_url()

@@ -7,9 +7,9 @@ use testkit::{pattern, s3::MockS3};
 
 use super::{
     origin::{MockOrigin, OriginFault},
-    support::{CacheFixture, disk_cache_listener},
+    support::{CacheFixture, disk_cache_listener, sign_as_alice},
 };
-use crate::support::with_step_timeout;
+use crate::{aws_endpoint::S3_HOSTS, support::with_step_timeout};
 
 /// Returns a cache that holds `/b/k`, in front of an origin that answers 304 to anyone.
 async fn with_faulty_origin(settings: Value) -> (CacheFixture, TempDir) {
@@ -38,6 +38,29 @@ async fn sound_backend_is_probed_once() {
         }
     }
     assert_eq!(cached.origin.state().probe_statuses, [403, 403, 304]);
+}
+
+#[tokio::test]
+async fn changing_addresses_of_s3_are_probed_once_and_never_if_sidecar_signs() {
+    for (host, is_signed) in S3_HOSTS.into_iter().flat_map(|host| [(host, false), (host, true)]) {
+        let directory = tempfile::tempdir().unwrap();
+        let mut listener = disk_cache_listener(&directory, json!({}));
+        if is_signed {
+            sign_as_alice(&mut listener, &directory);
+        }
+        let cached = CacheFixture::with_listener(MockS3::start().await, listener).await;
+        cached.put("/b/k", "private");
+        for address in [cached.origin.address, cached.origin.sidecar_facing_address].repeat(3) {
+            cached.sidecar.sites[0].set_named_backends(host, &[address]);
+            cached.sidecar.wait_ready().await;
+            for _ in 0..10 {
+                assert_eq!(cached.request("alice", "/b/k", "").await.text(), "private");
+            }
+        }
+        let (confirmation, probes) = if is_signed { (206, &[][..]) } else { (304, &[403, 403, 304][..]) };
+        assert_eq!(cached.origin.take_statuses(), [&[200][..], &[confirmation; 59]].concat(), "{host}");
+        assert_eq!(cached.origin.state().probe_statuses, probes, "{host}");
+    }
 }
 
 #[tokio::test]

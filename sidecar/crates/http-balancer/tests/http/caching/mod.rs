@@ -19,6 +19,7 @@ mod revocations;
 mod sharing;
 mod stored_entries;
 mod support;
+mod volatile_headers;
 mod writes;
 
 use std::sync::Arc;

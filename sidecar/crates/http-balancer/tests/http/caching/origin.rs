@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     convert::Infallible,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, Once},
     time::Duration,
 };
 
@@ -25,6 +25,13 @@ use tokio::{net::TcpListener, sync::Semaphore, task::JoinSet, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 const PACED_BYTES: usize = 128 << 10;
+/// S3 sends these only to callers with further permissions.
+pub(super) const RESTRICTED_HEADERS: [&str; 4] = [
+    "x-amz-object-lock-legal-hold",
+    "x-amz-object-lock-mode",
+    "x-amz-object-lock-retain-until-date",
+    "x-amz-tagging-count",
+];
 
 #[derive(Debug, Clone)]
 pub(super) struct OriginObject {
@@ -101,6 +108,12 @@ pub(super) struct OriginState {
     pub(super) served_ranges: Vec<String>,
     /// If unset, `partNumber` is ignored.
     pub(super) part_size: Option<usize>,
+    /// Headers of every object, which a 304 omits.
+    pub(super) object_headers: BTreeMap<&'static str, String>,
+    /// Users who do not get the [`RESTRICTED_HEADERS`] among those.
+    pub(super) restricted_users: BTreeSet<String>,
+    /// The number of connections that have carried a request.
+    pub(super) connections: usize,
     request_count: u64,
     /// Modification time of each version served to the sidecar, keyed by path and ETag. Used to forge 304
     /// responses.
@@ -154,7 +167,11 @@ async fn listen(
         let mut connections = JoinSet::new();
         while let Ok((socket, _)) = listener.accept().await {
             let state = Arc::clone(&state);
-            let serve = service_fn(move |request| serve(Arc::clone(&state), fault, request));
+            let first_request = Once::new();
+            let serve = service_fn(move |request| {
+                first_request.call_once(|| state.lock().unwrap().connections += 1);
+                serve(Arc::clone(&state), fault, request)
+            });
             connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), serve));
         }
     });
@@ -304,12 +321,15 @@ fn gated_body(body: Full<Bytes>, gate: Arc<Semaphore>) -> BoxBody<Bytes, Infalli
 
 impl OriginState {
     fn is_authorized(&self, path: &str, headers: &HeaderMap) -> bool {
-        let authorization =
-            headers.get(header::AUTHORIZATION).and_then(|authorization| authorization.to_str().ok());
-        let authorization = authorization.and_then(|authorization| authorization.split_once("Credential="));
-        let user = authorization.and_then(|(_, rest)| rest.split('/').next()).unwrap_or("anonymous");
-        path.starts_with("/public/") || self.readers.contains(user)
+        path.starts_with("/public/") || self.readers.contains(user(headers))
     }
+}
+
+fn user(headers: &HeaderMap) -> &str {
+    let authorization =
+        headers.get(header::AUTHORIZATION).and_then(|authorization| authorization.to_str().ok());
+    let authorization = authorization.and_then(|authorization| authorization.split_once("Credential="));
+    authorization.and_then(|(_, rest)| rest.split('/').next()).unwrap_or("anonymous")
 }
 
 impl OriginFault {
@@ -412,6 +432,11 @@ fn respond(
             .is_some_and(|mode| mode.as_bytes().eq_ignore_ascii_case(b"enabled"));
         if wants_checksum && response.status() == 200 {
             response.headers_mut().insert("x-amz-checksum-sha256", etag.parse().unwrap());
+        }
+        for (name, value) in &state.object_headers {
+            if !(RESTRICTED_HEADERS.contains(name) && state.restricted_users.contains(user(headers))) {
+                response.headers_mut().insert(*name, value.parse().unwrap());
+            }
         }
         response
     };

@@ -13,7 +13,7 @@ use testkit::s3::MockS3;
 use super::{
     oracle::{comparable_parts, seed},
     origin::{OriginEvent, OriginObject},
-    support::{CacheFixture, OLD_MTIME, disk_cache_listener, format_request},
+    support::{CacheFixture, OLD_MTIME, disk_cache_listener, format_request, sign_as_alice},
 };
 use crate::support::{
     HttpMessage, RawClient,
@@ -82,7 +82,9 @@ impl PartlyCached {
         assert!(response.body == self.content[range], "{} {:?}", response.start_line, response.headers);
         let mebibytes = |offset: &str| offset.parse::<usize>().unwrap().div_ceil(MIB);
         let headers = mem::take(&mut self.cached.origin.state().served_ranges);
-        let ranges = headers.iter().map(|header| header["bytes=".len()..].split_once('-').unwrap());
+        // The first byte confirms a hit.
+        let gaps = headers.iter().filter(|header| *header != "bytes=0-0");
+        let ranges = gaps.map(|header| header["bytes=".len()..].split_once('-').unwrap());
         ranges.map(|(first, last)| (mebibytes(first), mebibytes(last))).collect()
     }
 
@@ -147,14 +149,8 @@ async fn signed_range_stops_at_cached_tail() {
 #[tokio::test]
 async fn range_is_narrowed_if_sidecar_replaces_signature() {
     let directory = tempfile::tempdir().unwrap();
-    let key = directory.path().join("key");
-    fs::write(&key, "alice").unwrap();
     let mut listener = disk_cache_listener(&directory, json!({}));
-    let signing = json!({"service": "s3", "region": "eu-west-1", "accessKeyFile": key, "secretKeyFile": key});
-    listener.sites = serde_json::from_value(
-        json!([{"name": "primary", "backends": [], "host": "s3", "awsSigv4": signing}]),
-    )
-    .unwrap();
+    sign_as_alice(&mut listener, &directory);
     let cached = CacheFixture::with_listener(MockS3::start().await, listener).await;
     let fixture = PartlyCached::with_cache((cached, directory), 3, &[(1, 2)]).await;
     assert_eq!(fixture.read(SIGNED, 0..3).await, [(0, 1), (2, 3)]);

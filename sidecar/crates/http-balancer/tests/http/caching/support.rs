@@ -40,6 +40,20 @@ pub(super) fn disk_cache_listener(directory: &TempDir, overrides: Value) -> Http
     listener_config("test", 0, json!({"cache": cache, "outlierDetection": {"errors": 0}}))
 }
 
+/// Returns the settings with which a sidecar signs as `user`.
+pub(super) fn signing_settings(directory: &TempDir, user: &str) -> Value {
+    let key = directory.path().join(user);
+    std::fs::write(&key, user).unwrap();
+    json!({"service": "s3", "region": "eu-west-1", "accessKeyFile": key, "secretKeyFile": key})
+}
+
+/// Makes the listener replace every signature with that of `alice`.
+pub(super) fn sign_as_alice(listener: &mut HttpListener, directory: &TempDir) {
+    let signing = signing_settings(directory, "alice");
+    let site = json!({"name": "primary", "backends": [], "host": "s3", "awsSigv4": signing});
+    listener.sites = vec![serde_json::from_value(site).unwrap()];
+}
+
 impl CacheFixture {
     /// Creates a fixture whose sidecar has only a disk tier.
     pub(super) async fn on_disk(overrides: Value) -> (Self, TempDir) {

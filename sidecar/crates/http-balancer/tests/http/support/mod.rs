@@ -89,6 +89,14 @@ impl TestSite {
         self.backends_tx.send_replace(backend_set(backends));
     }
 
+    /// Sets the addresses to which `host` resolves.
+    pub(crate) fn set_named_backends(&self, host: &str, backends: &[SocketAddr]) {
+        let named = |&address| Endpoint { host: Some(host.into()), ..Endpoint::new(address) };
+        let mut endpoints: Vec<_> = backends.iter().map(named).collect();
+        endpoints.sort();
+        self.send_backend_set(BackendSet { endpoints, synced: true, ..BackendSet::default() });
+    }
+
     pub(crate) fn send_backend_set(&self, set: BackendSet) {
         self.backends_tx.send_replace(Arc::new(set));
     }

@@ -5,6 +5,8 @@
 //! other request is retried only if the retry policy and the budget allow it and no part of a response has
 //! been forwarded.
 
+mod signing;
+
 use std::{
     future::poll_fn,
     io,
@@ -26,13 +28,11 @@ use sidecar_core::balance::{
     SessionHash, SiteId, stable_hash,
 };
 use sidecar_http_types::{
-    message::{
-        BadRequest, BadResponse, Framing, GrpcStatus, MAX_SIGNED_BODY_BYTES, Method, RequestEdits,
-        RequestHead, ResponseHead,
-    },
+    message::{BadRequest, BadResponse, GrpcStatus, Method, RequestEdits, RequestHead, ResponseHead},
     reply::{Rejection, UNPROCESSED_HEADER},
 };
 
+use self::signing::AttemptSigning;
 use super::{
     Upstream,
     attempt::{Attempt, AttemptError},
@@ -47,14 +47,11 @@ use super::{
     unanswered::UnansweredGuard,
 };
 use crate::{
-    context::RequestContext,
     downstream::Downstream,
     metrics::{BackendCounters, ProtectiveLimit},
     retry::{MAX_PUSHBACK, RetryPolicy, parse_pushback, parse_retry_after},
-    sign::{self, Destination, PayloadHash, Signature, Sigv4Signer, SiteSigners},
-    stream::{
-        BufferedStream, MirroredBody, PeerReset, RequestUpload, Transport, UnprocessedRequest, UploadError,
-    },
+    sign::{Caller, SiteSigners},
+    stream::{BufferedStream, PeerReset, RequestUpload, UnprocessedRequest, UploadError},
 };
 
 /// Why forwarding produced no backend response.
@@ -74,15 +71,12 @@ struct ClassifiedResponse {
     latency: Duration,
 }
 
-/// The headers that sign a request for one backend.
-struct SigningHeaders {
-    lines: Vec<u8>,
-    destination: Destination,
-}
-
 impl From<UploadError> for ForwardError {
     fn from(error: UploadError) -> Self {
         Self::Rejected(match error {
+            UploadError::InvalidBody(invalid @ BadRequest::WrongChunkSignature) => {
+                Rejection::from(invalid).into_s3_error("SignatureDoesNotMatch")
+            }
             UploadError::InvalidBody(invalid) => invalid.into(),
             UploadError::TooLarge(max_bytes) => Rejection::BodyTooLarge { max_bytes },
             UploadError::Overloaded => Rejection::Overloaded,
@@ -103,9 +97,16 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(crate) retry_policy: &'a RetryPolicy,
     /// Signers for the sites that require signed requests.
     pub(crate) signers: Option<&'a SiteSigners>,
+    pub(crate) caller: &'a Caller,
 }
 
 impl UpstreamRequest<'_> {
+    /// Returns `true` if the sites that sign requests get this one with a sidecar's signature.
+    pub(crate) fn is_signed_by_sidecar(&self) -> bool {
+        self.signers
+            .is_some_and(|signers| self.edits.signature_lines.is_some() || signers.signs_for(self.caller))
+    }
+
     fn planner<'a>(
         &self,
         upstream: &'a Upstream,
@@ -167,8 +168,6 @@ pub(crate) async fn forward(
     let requires_http1 = client.context.peer.is_passed_through.get()
         || upstream_request.request.requests_upgrade
         || upstream_request.request.uses_connection_auth;
-    let signature = None;
-    let hash = None;
     let mut forwarder = Forwarder {
         upstream,
         client,
@@ -179,9 +178,10 @@ pub(crate) async fn forward(
         is_replayable: replayable,
         requires_http1,
         attempts,
-        signature,
-        body_hash: hash,
+        signing: None,
+        body_hash: None,
         has_changed_region: false,
+        has_changed_spaces: false,
     };
     match pinned {
         Some(pinned) => forwarder.send_pinned(*pinned).await,
@@ -201,11 +201,12 @@ struct Forwarder<'a> {
     /// Whether the request itself or a backend requires HTTP/1.1.
     requires_http1: bool,
     attempts: AttemptHistory,
-    /// Signature for the backend of the current attempt.
-    signature: Option<Box<SigningHeaders>>,
+    /// Set if the site of the current attempt signs requests.
+    signing: Option<Box<AttemptSigning>>,
     /// Hash of the request body, computed when a site's signature first needs it.
     body_hash: Option<String>,
     has_changed_region: bool,
+    has_changed_spaces: bool,
 }
 
 impl Forwarder<'_> {
@@ -234,7 +235,9 @@ impl Forwarder<'_> {
             let sent_before = self.attempts.sent_count();
             match self.send_attempt(&mut connection, &pool, sent_at).await {
                 Ok(()) => {
-                    if self.signature.is_some() && Box::pin(self.try_change_region(&pool)).await {
+                    if self.signing.is_some()
+                        && Box::pin(self.must_sign_again(&pool, &mut connection.stream)).await?
+                    {
                         self.attempts.record_not_sent(&pool, true);
                         continue;
                     }
@@ -420,7 +423,9 @@ impl Forwarder<'_> {
             self.client.peek_response_body(backend, self.response.framing, MAX_INSPECTED_BODY_BYTES).await;
         }
         let class = match ResponseClass::from_response(self.response, backend.input()) {
-            ResponseClass::Unavailable if self.asks_mesh_for_pause() => ResponseClass::SlowDown,
+            ResponseClass::Unavailable if self.asks_mesh_for_pause() || self.is_throttled_by_aws() => {
+                ResponseClass::SlowDown
+            }
             class => class,
         };
         let grpc_status = if self.is_grpc_response() { self.response.grpc_status() } else { None };
@@ -435,6 +440,13 @@ impl Forwarder<'_> {
         MeshListenerName::parse(&self.upstream.listener).is_some()
             && fields.get("retry-after").is_some()
             && fields.get(UNPROCESSED_HEADER).is_none()
+    }
+
+    /// Returns `true` for any 503 from S3, whose other addresses lead to the same service.
+    fn is_throttled_by_aws(&self) -> bool {
+        let selected = self.client.context.backend.borrow();
+        let host = selected.as_ref().and_then(|selected| selected.backend().host.as_deref());
+        self.response.status == 503 && host.is_some_and(crds::names::aws::is_s3_host)
     }
 
     fn is_grpc_response(&self) -> bool {
@@ -667,9 +679,10 @@ impl Forwarder<'_> {
         let backend = &pool.backend;
         let default_host =
             || if backend.address.ip().is_some() { &*backend.address_label } else { "localhost" };
-        let signature = self.signature.as_ref();
+        let signing = self.signing.as_ref();
+        let signature_lines = signing.and_then(|signing| signing.lines.as_deref());
         if connection.stream.as_upstream_stream().is_some()
-            && signature.is_none()
+            && signature_lines.is_none()
             && self.upstream_request.request.signature_requires_http1()
         {
             return Err(match backend.protocol {
@@ -682,11 +695,10 @@ impl Forwarder<'_> {
         let lacks_host = self.upstream_request.request.host().is_empty() && !preserves_http10;
         let rewritten = self.upstream_request.edits.host.or(backend.host_override.as_deref());
         let host = rewritten.or_else(|| lacks_host.then(default_host));
-        let signed = signature.map(|signature| &*signature.lines);
-        let edits = RequestEdits { host, signature_lines: signed, ..self.upstream_request.edits };
+        let edits = RequestEdits { host, signature_lines, ..self.upstream_request.edits };
         connection.stream.write_request(
             self.upstream_request.request,
-            signature.map_or(edits, |signature| signature.destination.address.apply(edits)),
+            signing.map_or(edits, |signing| signing.destination.address.apply(edits)),
         );
         let unanswered = UnansweredGuard::new(self.upstream, pool, self.upstream_request.request, sent_at);
         let on_slow = |client: &Downstream, can_replay_body: bool, silent_since: Option<Instant>| {
@@ -732,7 +744,7 @@ impl Forwarder<'_> {
             self.response.keep_alive = false;
         }
         if self.response.status == 403
-            && signature.is_some()
+            && signature_lines.is_some()
             && let Some(signer) =
                 self.upstream_request.signers.and_then(|signers| signers.for_site(&backend.site))
         {
@@ -1027,141 +1039,6 @@ impl Forwarder<'_> {
         backend.transport.local_address().map(canonical) == Some(canonical(marked))
     }
 
-    /// Signs the request if the backend's site requires it, and replaces `pool` if the bucket is in another region.
-    /// `Ok(Err(_))` means that this backend cannot be used. `Err(_)` fails the whole request.
-    async fn sign_if_required(
-        &mut self,
-        signers: &SiteSigners,
-        pool: &mut Rc<ConnectionPool>,
-    ) -> Result<io::Result<()>, ForwardError> {
-        let UpstreamRequest { request, edits, .. } = *self.upstream_request;
-        let time_limit = self.client.deadlines.timeouts.idle;
-        self.signature = None;
-        self.upload.set_chunk_signer(None, time_limit).await?;
-        let signer = signers.for_site(&pool.backend.site).filter(|_| !request.signature().is_presigned_url());
-        let Some(signer) = signer else { return Ok(Ok(())) };
-        let locate =
-            || signers.destination(signer, &pool.backend, request, &edits).map_err(reject_bad_request);
-        let mut destination = locate()?;
-        // A body may be too large to be sent again after a redirect.
-        if request.framing != Framing::None && self.attempts.is_empty() {
-            Box::pin(self.look_up_region(&destination, pool)).await;
-            destination = locate()?;
-        }
-        let signature = match self.compute_signature(signer, &destination, pool.backend.tls.is_some()).await?
-        {
-            Ok(signature) => signature,
-            Err(reason) => return Ok(Err(io::Error::other(format!("failed to sign the request: {reason}")))),
-        };
-        if let Some(host) = &destination.other_endpoint {
-            let resolving = pool.pool_for_host(host, &*signer.services.dns);
-            let resolved = self.client.deadlines.with_total_timeout(resolving).await;
-            match resolved.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(other) => *pool = other,
-                Err(error) => return Ok(Err(error)),
-            }
-        }
-        self.upload.set_chunk_signer(signature.chunks, time_limit).await?;
-        self.signature = Some(Box::new(SigningHeaders { lines: signature.lines, destination }));
-        Ok(Ok(()))
-    }
-
-    async fn compute_signature(
-        &mut self,
-        signer: &Sigv4Signer,
-        destination: &Destination,
-        is_secure: bool,
-    ) -> Result<Result<Signature, String>, ForwardError> {
-        let UpstreamRequest { request, edits, signers, .. } = *self.upstream_request;
-        // Another sidecar of the cache's group has signed the request.
-        if let Some(lines) = edits.signature_lines {
-            return Ok(Ok(Signature { lines: lines.to_vec(), chunks: None }));
-        }
-        if signer.keeps_form_signature(request) {
-            return Ok(Ok(Signature::default()));
-        }
-        let payload = match signer.payload_hash(request, is_secure).map_err(reject_bad_request)? {
-            PayloadHash::Precomputed(known_hash) => known_hash.into_owned(),
-            PayloadHash::FromBody => match &self.body_hash {
-                Some(hash) => hash.clone(),
-                None => {
-                    let hash = self.buffer_and_hash_body().await?;
-                    self.body_hash.insert(hash).clone()
-                }
-            },
-        };
-        let edits = destination.address.apply(edits);
-        match signer.credentials().await {
-            Ok(keys) => Ok(signer.sign(&keys, &destination.region, request, &edits, &payload)),
-            Err(reason) if signers.is_some_and(SiteSigners::lacks_pod_credentials) => {
-                Err(ForwardError::Rejected(signer.reject(&reason)))
-            }
-            Err(reason) => Ok(Err(reason)),
-        }
-    }
-
-    /// Learns the bucket's region from the response. Returns `true` if the request must be sent there instead.
-    async fn try_change_region(&mut self, pool: &ConnectionPool) -> bool {
-        let UpstreamRequest { request, edits, signers, .. } = *self.upstream_request;
-        let (Some(signers), Some(sent)) = (signers, self.signature.take()) else { return false };
-        let Some(signer) = signers.for_site(&pool.backend.site) else { return false };
-        let Some(regions) = &signer.regions else { return false };
-        regions.learn(&sent.destination, self.response);
-        if !matches!(self.response.status, 301 | 307 | 400) || self.has_changed_region {
-            return false;
-        }
-        // `pool` may already be another region's, whereas the context has the site's own backend.
-        let Some(selected) = self.client.context.backend.borrow().clone() else { return false };
-        let locate = || signers.destination(signer, selected.backend(), request, &edits);
-        if let Ok(destination) = locate() {
-            Box::pin(self.look_up_region(&destination, pool)).await;
-        }
-        self.has_changed_region = locate().is_ok_and(|next| next.region != sent.destination.region);
-        self.has_changed_region && self.can_replay_body()
-    }
-
-    /// Sends HeadBucket if the bucket's region is unknown. Even a denial names it, and a failure leaves it unknown.
-    async fn look_up_region(&mut self, destination: &Destination, pool: &ConnectionPool) {
-        let Some(address) = destination.bucket.as_ref().and_then(|bucket| bucket.lookup.as_ref()) else {
-            return;
-        };
-        let mut request = RequestHead::default();
-        let Ok(Some(_)) = request.parse(b"HEAD / HTTP/1.1\r\nHost: s3\r\n\r\n") else { return };
-        let edits = address.apply(RequestEdits::default());
-        let lookup = UpstreamRequest { request: &request, edits, resume: None, ..*self.upstream_request };
-        let context = RequestContext::for_peer(Rc::clone(&self.client.context.peer));
-        context.session_backend_id.set(Some(pool.backend.id));
-        let transport = Transport::Mirrored(Box::new(MirroredBody::empty()));
-        let client = &mut Downstream::new(self.client.deadlines.timeouts, transport, context);
-        let upload = &mut RequestUpload::new(&request, &client.stream, 0);
-        let mut response = ResponseHead::default();
-        let forwarding = forward(self.upstream, client, None, upload, &lookup, &mut response);
-        let forwarded = self.client.deadlines.with_total_timeout(forwarding).await;
-        if let Some(Ok(exchange)) = forwarded {
-            exchange.finish(response.keep_alive);
-        }
-    }
-
-    /// Buffers the whole request body and returns its hash. The body is then sent from memory.
-    async fn buffer_and_hash_body(&mut self) -> Result<String, ForwardError> {
-        if self.upload.is_awaiting_continue() {
-            let written = self
-                .client
-                .stream
-                .write_local_reply(b"HTTP/1.1 100 Continue\r\n\r\n", self.upstream_request.request);
-            written.map_err(|_| ForwardError::ClientDisconnected)?;
-            self.upload.record_continue_sent();
-        }
-        let time_limit = self.client.deadlines.timeouts.idle;
-        match self.upload.buffer_body(&mut self.client.stream, MAX_SIGNED_BODY_BYTES, time_limit).await {
-            Ok(body) => Ok(sign::sha256_hex(body)),
-            Err(UploadError::TooLarge(max_bytes)) if max_bytes == MAX_SIGNED_BODY_BYTES as u64 => {
-                Err(reject_bad_request(BadRequest::BodyTooLargeToSign))
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-
     /// Returns the error for when all backends are at their concurrency limit. An earlier failure takes
     /// precedence.
     fn backends_full_error(&self) -> ForwardError {
@@ -1234,8 +1111,4 @@ fn pass_through(
         grpc_call: None,
     };
     UpstreamExchange::from_backend(connection, selected)
-}
-
-fn reject_bad_request(error: BadRequest) -> ForwardError {
-    ForwardError::Rejected(error.into())
 }
