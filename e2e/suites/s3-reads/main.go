@@ -1,4 +1,4 @@
-// Command s3-reads checks that reads through the sidecar's cache are the same as direct ones. README.md describes it.
+// Command s3-reads checks that requests through the sidecar's cache are the same as direct ones. README.md describes it.
 package main
 
 import (
@@ -7,13 +7,14 @@ import (
 )
 
 var commands = map[string]func(arguments []string) error{
+	"callers": compareCallers,
 	"compare": runComparison,
 	"origin":  serveOrigin,
 }
 
 func main() {
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: s3-reads compare|origin [--help] [FLAG]...")
+		fmt.Fprintln(os.Stderr, "usage: s3-reads callers|compare|origin [--help] [FLAG]...")
 		os.Exit(2)
 	}
 	if err := commands[os.Args[1]](os.Args[2:]); err != nil {

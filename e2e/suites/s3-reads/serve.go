@@ -32,8 +32,16 @@ func serveOrigin(arguments []string) error {
 	flags.DurationVar(&config.UnreadTimeout, "unread-timeout", time.Minute, "time after which an unread response is closed")
 	flags.DurationVar((*time.Duration)(&pace.Latency), "latency", 0, "delay before each response")
 	flags.Int64Var(&pace.Rate, "rate", 0, "bytes per second for each connection (default unlimited)")
+	refusesOtherHosts := flags.Bool("own-host-only", false, "take any Host but the address for a bucket's name")
 	flags.Parse(arguments)
 
+	listener, err := net.Listen("tcp", *address)
+	if err != nil {
+		return err
+	}
+	if *refusesOtherHosts {
+		config.Host = listener.Addr().String()
+	}
 	if *verbose {
 		config.Observe = func(exchange *origin.Exchange) { log.Print(exchange) }
 	}
@@ -42,10 +50,6 @@ func serveOrigin(arguments []string) error {
 	server.SetPace(pace)
 	for name := range strings.SplitSeq(*buckets, ",") {
 		server.AddBucket(name, bucket)
-	}
-	listener, err := net.Listen("tcp", *address)
-	if err != nil {
-		return err
 	}
 	fmt.Printf("http://%s\n", listener.Addr())
 	return server.Serve(listener)

@@ -25,8 +25,12 @@ type signature struct {
 // authorize returns the rejection of a request, or nil. As on AWS, this happens once, when the request starts. The
 // statuses and codes are those of "Error responses" in the S3 API reference.
 func (o *Origin) authorize(c *call) *Answer {
+	if c.bucket == nil && c.bucketName == c.Host {
+		return failure(http.StatusNotFound, "NoSuchBucket")
+	}
 	if c.Header.Get("Authorization") == "" && !c.URL.Query().Has("X-Amz-Signature") {
-		return failure(http.StatusForbidden, "AccessDenied")
+		c.rights = anonymousRights
+		return checkRights(c)
 	}
 	s := &c.signature
 	if !s.parse(c.Request) {
@@ -49,6 +53,8 @@ func (o *Origin) authorize(c *call) *Answer {
 		return failure(http.StatusForbidden, "RequestTimeTooSkewed")
 	case s.lifetime != 0 && now.Sub(s.Time) > s.lifetime:
 		return explainedFailure(http.StatusForbidden, "AccessDenied", "Request has expired")
+	case s.lifetime != 0 && s.Time.Sub(now) > maxSkew:
+		return explainedFailure(http.StatusForbidden, "AccessDenied", "Request is not yet valid")
 	case s.payloadHash == "":
 		return explainedFailure(http.StatusBadRequest, "InvalidRequest", "x-amz-content-sha256 is missing")
 	case s.Request(c.Request, s.headers, s.payloadHash) != s.value:
@@ -58,7 +64,8 @@ func (o *Origin) authorize(c *call) *Answer {
 	case key.Denied:
 		return failure(http.StatusForbidden, "AccessDenied")
 	}
-	return nil
+	c.rights = key.Rights
+	return checkRights(c)
 }
 
 // checkRegion redirects a request that suits the endpoint but not the bucket, and rejects one that suits neither. SDKs

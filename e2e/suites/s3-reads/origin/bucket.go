@@ -15,6 +15,8 @@ type BucketConfig struct {
 	Dialect   Dialect `json:"dialect"`
 	Region    string  `json:"region"`
 	Versioned bool    `json:"versioned"`
+	// PublicPrefix starts the keys of the objects that anyone may read, unless it is empty.
+	PublicPrefix string `json:"publicPrefix"`
 }
 
 type bucket struct {

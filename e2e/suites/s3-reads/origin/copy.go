@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// copyObject answers CopyObject for the current version of an object, with its metadata.
+// copyObject answers CopyObject for the current version of an object, with its metadata and tags.
 func (o *Origin) copyObject(c *call) *Answer {
 	path, err := url.PathUnescape(c.Header.Get("X-Amz-Copy-Source"))
 	if err != nil || c.URL.Query().Has("uploadId") {
@@ -17,11 +17,15 @@ func (o *Origin) copyObject(c *call) *Answer {
 	if name != c.bucketName {
 		return failure(http.StatusNotImplemented, "NotImplemented")
 	}
+	if !c.mayRead(key) {
+		return failure(http.StatusForbidden, "AccessDenied")
+	}
 	source := c.bucket.find(key, "")
 	if source == nil {
 		return failure(http.StatusNotFound, "NoSuchKey")
 	}
 	object := &Object{Content: source.Content, header: source.header, checksum: checksumKind{algorithm: defaultChecksum}}
+	object.labels.tagCount = source.labels.tagCount
 	if rejection := o.commit(c, object); rejection != nil {
 		return rejection
 	}

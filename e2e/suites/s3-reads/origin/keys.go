@@ -11,6 +11,7 @@ type Key struct {
 	sigv4.Credentials
 	// Denied makes the key valid, but without any permission.
 	Denied bool
+	Rights Rights
 	// Expires is the end of the key's session, if it has one.
 	Expires time.Time
 

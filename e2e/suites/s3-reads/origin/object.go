@@ -26,6 +26,7 @@ type Object struct {
 	// parts is empty unless the object came from a multipart upload.
 	parts    []content.Slice
 	checksum checksumKind
+	labels   labels
 }
 
 // Recipe describes an object whose bytes are computed from a seed.

@@ -15,6 +15,9 @@ import (
 type Config struct {
 	// Region is the region of the endpoint, and of buckets that name none.
 	Region string
+	// Host is the endpoint's name. Any other that does not start with a bucket is itself taken for a bucket's name, as in
+	// "Virtual hosting of buckets" in the S3 user guide. If it is empty, the endpoint has every name.
+	Host string
 	// IdleTimeout closes a connection without a request, and UnreadTimeout one whose response is not read. Zero
 	// disables them.
 	IdleTimeout, UnreadTimeout time.Duration
@@ -77,6 +80,8 @@ type call struct {
 	bucketName, key string
 	bucket          *bucket
 	signature       signature
+	// rights are those of the key that signed the request.
+	rights Rights
 }
 
 // path returns /BUCKET/KEY, whatever the addressing style.
@@ -105,6 +110,8 @@ func (o *Origin) newCall(r *http.Request) *call {
 	path := strings.TrimPrefix(r.URL.Path, "/")
 	if label, _, found := strings.Cut(r.Host, "."); found && o.buckets[label] != nil {
 		c.bucketName, c.key = label, path
+	} else if o.config.Host != "" && r.Host != o.config.Host {
+		c.bucketName, c.key = r.Host, path
 	} else {
 		c.bucketName, c.key, _ = strings.Cut(path, "/")
 	}
@@ -127,14 +134,17 @@ func (o *Origin) operate(c *call) *Answer {
 		return c.bucket.list(query)
 	case c.key == "" && c.Method == http.MethodPost && query.Has("delete"):
 		return deleteObjects(c)
-	case c.key == "" || query.Has("acl") || query.Has("tagging"):
+	case c.key != "" && c.Method == http.MethodPut && (query.Has("tagging") || query.Has("legal-hold")):
+		return putLabel(c)
+	case c.key == "" || query.Has("acl") || query.Has("tagging") || query.Has("legal-hold"):
 		return failure(http.StatusNotImplemented, "NotImplemented")
 	case c.Header.Get("X-Amz-Copy-Source") != "":
 		return o.copyObject(c)
 	case query.Has("uploads") || query.Has("uploadId"):
 		return o.multipart(c)
 	case isRead:
-		return c.bucket.Dialect.Read(c.bucket.find(c.key, query.Get("versionId")), c.Request)
+		object := c.bucket.find(c.key, query.Get("versionId"))
+		return c.bucket.Dialect.Read(object, c.Request).withLabels(object, c.rights)
 	case c.Method == http.MethodPut:
 		return o.putObject(c)
 	case c.Method == http.MethodDelete:

@@ -63,7 +63,10 @@ func metadata(request http.Header) http.Header {
 }
 
 func deleteObjects(c *call) *Answer {
-	type entry struct{ Key string }
+	type entry struct {
+		Key  string
+		Code string `xml:",omitempty"`
+	}
 	var request struct {
 		Quiet  bool
 		Object []entry
@@ -74,12 +77,17 @@ func deleteObjects(c *call) *Answer {
 	var result struct {
 		XMLName xml.Name `xml:"DeleteResult"`
 		Deleted []entry
+		Error   []entry
 	}
 	for _, object := range request.Object {
+		if !c.rights.cover(object.Key) {
+			result.Error = append(result.Error, entry{object.Key, "AccessDenied"})
+			continue
+		}
 		c.bucket.delete(object.Key)
-	}
-	if !request.Quiet {
-		result.Deleted = request.Object
+		if !request.Quiet {
+			result.Deleted = append(result.Deleted, object)
+		}
 	}
 	return document(http.StatusOK, result)
 }

@@ -21,6 +21,9 @@ const (
 	Tiered Layout = "tiered"
 )
 
+// HasGroup reports whether other sidecars take part in a read.
+func (l Layout) HasGroup() bool { return l == Member || l == Reader }
+
 // Signing says whose credentials reach the origin. Each kind has its own listener.
 type Signing string
 

@@ -10,7 +10,11 @@ import (
 // sidecar listens on it.
 type portRange struct{ last int }
 
-func newPortRange() portRange { return portRange{10000 + rand.IntN(10000)} }
+// ports is shared by all servers of a run, which must not start concurrently.
+var ports = portRange{10000 + rand.IntN(10000)}
+
+// FreeAddress returns an address on loopback for a server that is about to start.
+func FreeAddress() string { return loopback(ports.next()) }
 
 func (p *portRange) next() int {
 	for {

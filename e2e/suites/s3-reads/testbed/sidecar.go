@@ -3,7 +3,6 @@ package testbed
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -17,52 +16,52 @@ import (
 
 const startTimeout = 2 * time.Minute
 
-// Sidecar is a process with one listener for each kind of signing.
+// Sidecar is a process with all of its fleet's listeners.
 type Sidecar struct {
-	Name string
+	Name  string
+	Admin harness.Admin
+	// Env is the whole environment, and Config the configuration file.
+	Env    []string
+	Config Fields
 
-	ports     map[scenario.Signing]int
-	admin     harness.Admin
+	addresses map[string]string
+	arguments []string
 	disk, log string
 	process   *harness.Process
 }
 
-func (t *Testbed) newSidecar(layout scenario.Layout, index int) *Sidecar {
+func (f *Fleet) newSidecar(binary string, layout scenario.Layout, index int) *Sidecar {
 	name := fmt.Sprint(layout, "-", index)
 	s := &Sidecar{
-		Name:  name,
-		ports: map[scenario.Signing]int{},
-		admin: harness.Admin{Address: loopback(t.ports.next()), Timeout: startTimeout},
-		disk:  t.path(name),
-		log:   t.path(name + ".log"),
+		Name:      name,
+		Admin:     harness.Admin{Address: FreeAddress(), Timeout: startTimeout},
+		Env:       []string{"AWS_EC2_METADATA_DISABLED=true"},
+		Config:    Fields{},
+		addresses: map[string]string{},
+		disk:      f.Path(name),
+		log:       f.Path(name + ".log"),
 	}
-	for _, signing := range scenario.Signings {
-		s.ports[signing] = t.ports.next()
-	}
+	flags := []string{"--require-config", "--state-dir", f.Path(name + "-state")}
+	s.arguments = append([]string{binary}, harness.RunArguments(f.Path(name+".yaml"), s.Admin.Address, flags...)...)
 	return s
 }
 
-func (t *Testbed) launch(s *Sidecar, binary string, config fields) error {
-	text, err := json.MarshalIndent(config, "", "  ")
-	if err != nil {
-		return err
-	}
-	if err := t.writeFile(s.Name+".yaml", text); err != nil {
-		return err
-	}
-	log, err := os.Create(s.log)
+// Address returns the address of a listener.
+func (s *Sidecar) Address(listener string) string { return s.addresses[listener] }
+
+func (s *Sidecar) launch() error {
+	log, err := os.OpenFile(s.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
-	command := exec.Command(binary, harness.RunArguments(t.path(s.Name+".yaml"), s.admin.Address, "--require-config")...)
-	command.Env = append(os.Environ(), "AWS_EC2_METADATA_DISABLED=true")
-	command.Stdout, command.Stderr = log, log
-	if s.process, err = harness.Start(s.Name, command); err != nil {
-		return err
+	command := exec.Command(s.arguments[0], s.arguments[1:]...)
+	command.Env, command.Stdout, command.Stderr = s.Env, log, log
+	process, err := harness.Start(s.Name, command)
+	if err == nil {
+		s.process = process
 	}
-	t.Sidecars = append(t.Sidecars, s)
-	return nil
+	return err
 }
 
 // Check returns an error if the sidecar has exited or logged a panic.
@@ -81,7 +80,7 @@ func (s *Sidecar) Check() error {
 
 // Counter returns the sum of a metric's series, which is 0 if there are none.
 func (s *Sidecar) Counter(name string) (int64, error) {
-	metrics, err := s.admin.Get(context.Background(), "/metrics")
+	metrics, err := s.Admin.Get(context.Background(), "/metrics")
 	var sum float64
 	for line := range strings.Lines(metrics) {
 		if strings.HasPrefix(line, name+"{") {
@@ -98,7 +97,7 @@ func (s *Sidecar) Counter(name string) (int64, error) {
 func (s *Sidecar) awaitReady() error {
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
-	if err := s.admin.AwaitReady(ctx, s.Check); err != nil {
+	if err := s.Admin.AwaitReady(ctx, s.Check); err != nil {
 		return fmt.Errorf("sidecar %s did not become ready: %w", s.Name, err)
 	}
 	return s.Check()

@@ -3,8 +3,10 @@ package testbed
 
 import (
 	"errors"
+	"maps"
 	"net"
 	"os"
+	"slices"
 	"time"
 
 	"sidecar.io/e2e/suites/s3-reads/origin"
@@ -17,8 +19,6 @@ const (
 	Region = "us-east-1"
 	// ImmutableSuffix ends the paths for which the listeners do not revalidate.
 	ImmutableSuffix = ".immutable"
-
-	storeBucket = "cache"
 )
 
 // sidecarKey is the key for awsSigv4, the fill key and the key for the cache's bucket.
@@ -27,28 +27,22 @@ var sidecarKey = sigv4.Credentials{ID: "sidecar", Secret: "the-sidecar's-secret"
 // slowPace makes a client wait for the origin, which is when a cache reads ahead.
 var slowPace = origin.Pace{Prefix: "/" + scenario.SlowPrefix, Latency: origin.Duration(10 * time.Millisecond), Rate: 16 << 20}
 
+// listenerNames has a listener for each kind of signing.
+var listenerNames = map[scenario.Signing]string{
+	scenario.ClientSigns: "client-signs", scenario.SidecarSigns: "sidecar-signs", scenario.FillKey: "fill-key",
+}
+
 // Testbed is the origin and the sidecars.
 type Testbed struct {
+	*Fleet
 	Origin *origin.Origin
-	// Directory has the sidecars' configuration, logs and disks.
-	Directory string
-	Sidecars  []*Sidecar
 
-	// store holds the cache's bucket. It is a separate server, so that faults do not reach it.
-	store                       *origin.Origin
-	originAddress, storeAddress string
-	entries                     map[scenario.Layout][]*Sidecar
-	ports                       portRange
+	originAddress string
 }
 
 // Start starts the testbed. Without a binary, it has no sidecars, and clients call the origin.
 func Start(binary string, observe func(*origin.Exchange)) (*Testbed, error) {
-	t := &Testbed{
-		Origin:  origin.New(origin.Config{Region: Region, Observe: observe}),
-		store:   origin.New(origin.Config{Region: Region}),
-		entries: map[scenario.Layout][]*Sidecar{},
-		ports:   newPortRange(),
-	}
+	t := &Testbed{Origin: origin.New(origin.Config{Region: Region, Observe: observe})}
 	t.Origin.SetPace(slowPace)
 	for _, dialect := range origin.Dialects {
 		for _, source := range []scenario.Source{{}, {Slow: true}, {Versioned: true}, {Slow: true, Versioned: true}} {
@@ -56,13 +50,12 @@ func Start(binary string, observe func(*origin.Exchange)) (*Testbed, error) {
 			t.Origin.AddBucket(source.Bucket(), origin.BucketConfig{Dialect: dialect, Versioned: source.Versioned})
 		}
 	}
-	t.store.AddBucket(storeBucket, origin.BucketConfig{})
-	var originErr, storeErr error
+	var originErr, fleetErr error
 	t.originAddress, originErr = serve(t.Origin)
-	t.storeAddress, storeErr = serve(t.store)
-	err := errors.Join(originErr, storeErr)
+	t.Fleet, fleetErr = NewFleet()
+	err := errors.Join(originErr, fleetErr)
 	if err == nil && binary != "" {
-		err = t.startSidecars(binary)
+		err = t.Fleet.Start(Plan{Binary: binary, Listeners: slices.Sorted(maps.Values(listenerNames)), Site: t.site})
 	}
 	if err != nil {
 		t.Stop()
@@ -71,27 +64,30 @@ func Start(binary string, observe func(*origin.Exchange)) (*Testbed, error) {
 	return t, nil
 }
 
-// Entry returns the sidecar that a read calls, which is nil for a direct read, and the address to call.
-func (t *Testbed) Entry(c scenario.Case, read scenario.Read) (*Sidecar, string) {
-	sidecars := t.entries[c.Layout]
-	if len(sidecars) == 0 {
-		return nil, t.originAddress
+func (t *Testbed) site(_ *Sidecar, listener string, cache Fields) Fields {
+	maps.Copy(cache, Fields{"revalidateAfter": "10m", "immutable": []string{"*" + ImmutableSuffix}})
+	site := Fields{"name": "origin", "backends": []Fields{{"addresses": []string{t.originAddress}}}}
+	switch listener {
+	case listenerNames[scenario.SidecarSigns]:
+		site["awsSigv4"] = t.signingKey()
+	case listenerNames[scenario.FillKey]:
+		cache["fill"] = Fields{"awsSigv4": t.signingKey()}
 	}
-	sidecar := sidecars[read.Entry%len(sidecars)]
-	return sidecar, loopback(sidecar.ports[c.Signing])
+	return site
 }
 
-// ExpireStore deletes what the sidecars wrote to their bucket before a time, as a lifecycle rule would. The bucket is in
-// memory, and the sidecars check its size at most once a minute.
-func (t *Testbed) ExpireStore(before time.Time) { t.store.DeleteOlder(storeBucket, before) }
-
-// Stop ends all processes and servers, and removes the sidecars' disks. It leaves the rest of the directory.
-func (t *Testbed) Stop() {
-	for _, sidecar := range t.Sidecars {
-		sidecar.stop()
+// Entry returns the sidecar that a read calls, which is nil for a direct read, and the address to call.
+func (t *Testbed) Entry(c scenario.Case, read scenario.Read) (*Sidecar, string) {
+	if sidecar := t.Choose(c.Layout, read.Entry); sidecar != nil {
+		return sidecar, sidecar.Address(listenerNames[c.Signing])
 	}
+	return nil, t.originAddress
+}
+
+// Stop stops the fleet and the origin.
+func (t *Testbed) Stop() {
+	t.Fleet.Stop()
 	t.Origin.Close()
-	t.store.Close()
 }
 
 func serve(server *origin.Origin) (string, error) {
