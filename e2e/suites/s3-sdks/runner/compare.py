@@ -5,7 +5,6 @@ import functools
 import signal
 import sys
 import time
-import urllib.request
 from collections.abc import Iterator
 
 import boto3  # type: ignore[import-not-found]
@@ -88,7 +87,7 @@ def on_local_servers(options: argparse.Namespace, workloads: Workloads) -> Itera
 
 def on_imitation(options: argparse.Namespace, workloads: Workloads) -> Iterator[bool]:
     """The bucket is in another region than the pod."""
-    with running_imitation() as imitation:
+    with running_imitation("--own-host-only") as imitation:
         bucket = imitation.add_bucket("abroad", "eu-central-1")
         new_session = functools.partial(imitation.start_session, bucket)
         for identity in ["pod-identity", "irsa", "default-chain"]:
@@ -104,8 +103,7 @@ def on_imitation(options: argparse.Namespace, workloads: Workloads) -> Iterator[
 
 def keeps_permission_after_renewal(imitation: Imitation, pod: Pod) -> bool:
     def read(key: str) -> bytes:
-        with urllib.request.urlopen(f"{pod.endpoint}/abroad/{key}") as response:
-            response.read()
+        pod.client_session().connect().get_object(Bucket="abroad", Key=key)["Body"].read()
         return imitation.control("GET", "counters")
 
     for key in ["a.parquet", "b.parquet"]:

@@ -59,8 +59,8 @@ class Imitation:
 
 
 @contextlib.contextmanager
-def running_imitation() -> Iterator[Imitation]:
+def running_imitation(*flags: str) -> Iterator[Imitation]:
     address = f"127.0.0.1:{free_port()}"
     bucket = Bucket(f"http://{address}", "us-east-1", "lake", "reader", "secret")
-    with running([tool("s3-reads"), "origin", "--address", address], f"{bucket.endpoint}/_control/counters"):
+    with running([tool("s3-reads"), "origin", "--address", address, *flags], f"{bucket.endpoint}/_control/counters"):
         yield Imitation(bucket)

@@ -21,8 +21,14 @@ from harness import free_port
 from processes import running
 
 SESSION_SECONDS = 30
+# A problem appears in the sidecar's status within this time.
+REPORT_SECONDS = 15
 ACCOUNT = "123456789012"
 ROLE = f"arn:aws:iam::{ACCOUNT}:role/sdks"
+# The paths on the admin port, for the identities whose sessions the sidecar serves.
+SESSION_PATHS = {"awsCredentials": "/aws/credentials", "pod-identity": "/aws/pod-identity"}
+# What `injectRegionAndKeys` gives a container. No store knows this key.
+RANDOM_KEY = {"AWS_ACCESS_KEY_ID": secrets.token_hex(10), "AWS_SECRET_ACCESS_KEY": secrets.token_hex(20)}
 NewSession = Callable[[], Bucket]
 
 
@@ -85,9 +91,32 @@ class Pod:
     admin_url: str
     sessions: list[Bucket]
     certificate_directory: str
+    # The URL and the token's file with which clients get the sidecar's sessions, if it serves them.
+    served: tuple[str, str] | None
 
-    def client_environment(self) -> dict[str, str]:
-        return client_environment(dataclasses.replace(self.new_session(), endpoint=self.endpoint, region=self.region))
+    def client_environment(self, credentials: dict[str, str] | None = None) -> dict[str, str]:
+        """Return a container's variables. By default, it has the pod's identity."""
+        variables = endpoint_variables(self.endpoint, self.region)
+        if credentials or not self.served:
+            return variables | (credentials or key_variables(self.new_session()))
+        url, token_file = self.served
+        return variables | {
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI": url,
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE": token_file,
+        }
+
+    def client_session(self) -> Bucket:
+        """Return the bucket as an SDK in the pod sees it now."""
+        bucket = dataclasses.replace(self.new_session(), endpoint=self.endpoint, region=self.region)
+        if not self.served:
+            return bucket
+        url, token_file = self.served
+        request = urllib.request.Request(url, headers={"Authorization": pathlib.Path(token_file).read_text()})
+        with urllib.request.urlopen(request) as response:
+            keys = json.load(response)
+        return dataclasses.replace(
+            bucket, access_key=keys["AccessKeyId"], secret_key=keys["SecretAccessKey"], session_token=keys["Token"]
+        )
 
     def https_client_environment(self) -> dict[str, str]:
         """Return the variables of a container that asks for the listener's https:// URL."""
@@ -99,10 +128,23 @@ class Pod:
         with urllib.request.urlopen(f"{self.admin_url}/metrics") as response:
             return sum(map(int, re.findall(rb"^sidecar_http_outcomes_total\S* (\d+)", response.read(), re.MULTILINE)))
 
+    def reports_conflict(self) -> bool:
+        deadline = time.monotonic() + REPORT_SECONDS
+        while time.monotonic() < deadline:
+            with contextlib.suppress(OSError), urllib.request.urlopen(f"{self.admin_url}/status") as response:
+                if b"S3ClientConflict" in response.read():
+                    return True
+            time.sleep(0.2)
+        return False
+
 
 def client_environment(bucket: Bucket) -> dict[str, str]:
-    variables = {"AWS_REGION": bucket.region, "AWS_DEFAULT_REGION": bucket.region, "LC_ALL": "C.UTF-8"}
-    return base_environment() | key_variables(bucket) | variables | {"AWS_ENDPOINT_URL_S3": bucket.endpoint}
+    return endpoint_variables(bucket.endpoint, bucket.region) | key_variables(bucket)
+
+
+def endpoint_variables(endpoint: str, region: str) -> dict[str, str]:
+    variables = {"AWS_REGION": region, "AWS_DEFAULT_REGION": region, "LC_ALL": "C.UTF-8"}
+    return base_environment() | variables | {"AWS_ENDPOINT_URL_S3": endpoint}
 
 
 def base_environment() -> dict[str, str]:
@@ -119,12 +161,14 @@ def key_variables(bucket: Bucket) -> dict[str, str]:
     return {"AWS_ACCESS_KEY_ID": bucket.access_key, "AWS_SECRET_ACCESS_KEY": bucket.secret_key, **token}
 
 
-def site_for(endpoint: str, region: str, as_pod: bool) -> dict[str, Any]:
+def site_for(endpoint: str, region: str, identity: str) -> dict[str, Any]:
     url = urllib.parse.urlsplit(endpoint)
     port = url.port or (443 if url.scheme == "https" else 80)
     is_address = re.fullmatch(r"[\d.]+", url.hostname or "")
     backend = {"addresses": [f"{url.hostname}:{port}"]} if is_address else {"dns": {"host": url.hostname, "port": port}}
-    signing = {"region": region, "asPod": as_pod, "unsignedPayload": url.scheme == "http"}
+    signing = {"region": region, "asPod": identity != "default-chain", "unsignedPayload": url.scheme == "http"}
+    if identity == "irsa":
+        signing["anySessionActsAsPod"] = True
     site = {"name": "main", "backends": [backend], "host": url.netloc, "awsSigv4": signing}
     return site | ({"tls": {}} if url.scheme == "https" else {})
 
@@ -142,9 +186,10 @@ def running_pod(program: str, new_session: NewSession, identity: str, endpoint: 
             "revalidateAfter": "1h",
             "immutable": ["*.parquet"],
         }
-        site = site_for(endpoint, region, as_pod=identity != "default-chain")
+        site = site_for(endpoint, region, identity)
         config: dict[str, Any] = {"http": [{"name": "s3", "port": port, "sites": [site], "cache": cache}]}
         environment = base_environment() | {"AWS_ENDPOINT_URL_STS": issuer.url}
+        environment |= {name.replace("AWS_", "SIDECAR_S3_"): value for name, value in RANDOM_KEY.items()}
         if identity == "irsa":
             environment.update(AWS_ROLE_ARN=ROLE, AWS_WEB_IDENTITY_TOKEN_FILE=token)
         elif identity in ("pod-identity", "default-chain"):
@@ -166,4 +211,7 @@ def running_pod(program: str, new_session: NewSession, identity: str, endpoint: 
         certificates = f"{directory}/certificates"
         command += ["--state-dir", f"{directory}/state", "--s3-cert-dir", certificates]
         stack.enter_context(running(command, f"http://{admin}/ready", environment))
-        yield Pod(new_session, region, f"http://127.0.0.1:{port}", f"http://{admin}", issuer.sessions, certificates)
+        client_token = f"{token}.served" if identity == "awsCredentials" else token
+        served = (f"http://{admin}{SESSION_PATHS[identity]}", client_token) if identity in SESSION_PATHS else None
+        listener = f"http://127.0.0.1:{port}"
+        yield Pod(new_session, region, listener, f"http://{admin}", issuer.sessions, certificates, served)
