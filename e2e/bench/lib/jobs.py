@@ -254,7 +254,8 @@ def run_revocation(link: Link, options: argparse.Namespace) -> None:
 
 def count_allowed(link: Link, ports: list[int], numbers: list[int]) -> int:
     """Spreads the files over the pods, reads each in all ways, and returns the number of reads that succeed."""
-    clients = [s3_client(port, USER if port == link.port else uuid.uuid4().hex) for port in ports]
+    # With IRSA, each application has a session that its sidecar does not know.
+    clients = [s3_client(port, None if port == link.port else uuid.uuid4().hex) for port in ports]
 
     def read(index: int) -> int:
         return sum(is_allowed(clients[index % len(clients)], kind, numbers[index]) for kind in READ_KINDS)
@@ -384,10 +385,10 @@ def delta_options(port: int) -> dict[str, str]:
     return {**keys, "aws_endpoint_url": f"http://127.0.0.1:{port}", "aws_allow_http": "true"}
 
 
-def s3_client(port: int, access_key: str = USER) -> Any:
+def s3_client(port: int, unknown_session: str | None = None) -> Any:
     """Uses the port as a proxy, so that all pods send the same host, as they do in a cluster."""
     config = Config(proxies={"http": f"http://127.0.0.1:{port}"}, s3={"addressing_style": "path"}, read_timeout=600)
-    session = boto3.Session(access_key, PASSWORD, region_name=REGION)
+    session = boto3.Session(unknown_session or USER, PASSWORD, unknown_session, REGION)
     return session.client("s3", endpoint_url="http://minio.test", config=config)
 
 
@@ -424,7 +425,7 @@ def empty_cache(variant: str, link: Link, options: argparse.Namespace) -> Iterat
 
 @contextlib.contextmanager
 def role_cache(variant: str, interval: str, link: Link, options: argparse.Namespace) -> Iterator[StartRolePods]:
-    signing = {"region": REGION, "asPod": True}
+    signing = {"region": REGION, "asPod": True, "anySessionActsAsPod": True}
     sites = [{"name": "minio", "backends": backends([link.port]), "host": "origin.test", "awsSigv4": signing}]
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         cache = {**IMMUTABLE, "revalidateAfter": interval, "local": {"directory": directory, "capacity": "10Gi"}}

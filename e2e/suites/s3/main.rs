@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
 
-mod aws_recipe;
+mod as_proxy;
 mod boto;
 mod cached;
 mod group;

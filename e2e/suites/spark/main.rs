@@ -2,7 +2,7 @@
 //! through their sidecars.
 
 mod application;
-mod aws_recipe;
+mod as_proxy;
 mod job;
 mod keys;
 mod long;

@@ -23,11 +23,20 @@ pub(crate) const JAVA_OPTIONS: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 const ROLE_ARN: &str = "arn:minio:iam:::role/oxnUw3DAuQF1uggjXGxI2AmW8IA";
 const MEMBERS: [&str; 2] = ["s3-cache-0", "s3-cache-1"];
 const TEXT_COUNT: u64 = 24;
+/// BusyBox cannot sign. To the sidecar, this session is as opaque as one that an SDK gets through IRSA.
+const READ_WITH_UNKNOWN_SESSION: &str = r#"now=$(date -u +%Y%m%dT%H%M%SZ)
+credential=SESSION/${now%T*}/us-east-1/s3/aws4_request
+signed='host;x-amz-content-sha256;x-amz-date;x-amz-security-token'
+wget -SqO /dev/null --header "X-Amz-Date: $now" --header 'X-Amz-Security-Token: opaque' \
+  --header 'X-Amz-Content-Sha256: UNSIGNED-PAYLOAD' \
+  --header "Authorization: AWS4-HMAC-SHA256 Credential=$credential, SignedHeaders=$signed, Signature=$(printf %064d 0)" \
+  $AWS_ENDPOINT_URL_S3/lake/in/0.txt 2>&1"#;
 
 #[tokio::test]
 async fn plugin_warms_and_purges_persistent_members() -> Result<()> {
     with_members("cache-members", async |ns| {
-        kubectl(ns, r#"patch sidecarpolicy jobs --type=merge -p {"spec":{"awsCredentials":null}}"#).await?;
+        let irsa = json!({"spec": {"awsCredentials": null, "s3": {"anySessionActsAsPod": true}}});
+        kubectl(ns, &format!("patch sidecarpolicy jobs --type=merge -p {irsa}")).await?;
         ns.wait_for_condition("jobs", "Ready", "True").await?;
         ns.apply(&[with_injection_enabled(reader_with_irsa())]).await?;
         ns.wait_for_pod_ready("reader").await?;
@@ -37,9 +46,11 @@ async fn plugin_warms_and_purges_persistent_members() -> Result<()> {
         let summary = ns.plugin("cache warm s3-cache lake/in/ --through reader").await?;
         ensure!(summary.contains(&format!("all {TEXT_COUNT} objects are cached")), "{summary}");
         wait_for_objects(ns, TEXT_COUNT).await?;
-        let read = "wget -SqO /dev/null $AWS_ENDPOINT_URL_S3/lake/in/0.txt 2>&1";
-        let headers = ns.exec("reader", &["sh", "-c", read]).await?;
-        ensure!(headers.contains("fwd-status=304"), "a warmed object was not a hit: {headers}");
+        let headers = ns.exec("reader", &["sh", "-c", READ_WITH_UNKNOWN_SESSION]).await?;
+        ensure!(headers.contains("detail=body-from-store"), "a warmed object was not a hit: {headers}");
+        let unsigned = "wget -SqO /dev/null $AWS_ENDPOINT_URL_S3/lake/in/0.txt 2>&1 || true";
+        let headers = ns.exec("reader", &["sh", "-c", unsigned]).await?;
+        ensure!(headers.contains(" 403 "), "an unsigned read was not denied: {headers}");
 
         replace_members(ns).await?;
         wait_for_objects(ns, TEXT_COUNT).await?;
@@ -105,7 +116,10 @@ pub(crate) async fn with_members(
         ns.apply(&[json!({
             "apiVersion": "sidecar.io/v1alpha1", "kind": "SidecarPolicy", "metadata": {"name": "jobs"},
             "spec": {
-                "s3": {"region": "us-east-1", "endpoint": ORIGIN, "cache": {"members": "s3-cache"}},
+                "s3": {
+                    "region": "us-east-1", "endpoint": ORIGIN, "injectRegionAndKeys": true,
+                    "cache": {"members": "s3-cache"},
+                },
                 "awsCredentials": {"sts": STS_RELAY, "roleArn": ROLE_ARN},
             },
         })])

@@ -33,7 +33,10 @@ async fn unmodified_client_writes_and_hits_cache() -> Result<()> {
         s3["spec"] = json!({
             "combine": true,
             "podSelector": {"matchLabels": {"app": "client"}},
-            "s3": {"region": "us-east-1", "endpoint": "http://minio:9000", "credentialsSecret": {"name": "key"}},
+            "s3": {
+                "region": "us-east-1", "endpoint": "http://minio:9000",
+                "credentialsSecret": {"name": "key"}, "injectRegionAndKeys": true,
+            },
         });
         ns.apply(&[service, secret, mesh]).await?;
         ns.apply_policy(&s3).await?;
@@ -46,13 +49,21 @@ async fn unmodified_client_writes_and_hits_cache() -> Result<()> {
         ns.wait_for_pod_ready("minio").await?;
         ns.wait_for_pod_ready("client").await?;
 
-        let read = format!("{CURL} -o /tmp/body -w '%header{{cache-status}}' $AWS_ENDPOINT_URL_S3/data/numbers");
+        let read =
+            format!("{CURL} -o /tmp/body -w '%header{{cache-status}}' $AWS_ENDPOINT_URL_S3/data/numbers");
         eventually(Duration::from_secs(60), "a read comes from the cache", async || {
             let status = ns.exec("client", &["sh", "-c", &read]).await?;
-            ensure!(status.contains("fwd-status=304"), "{status}");
+            ensure!(status.contains("detail=body-from-store"), "{status}");
             Ok(Some(()))
         })
         .await?;
+        for caller in
+            ["curl -s", "curl -s --aws-sigv4 aws:amz:$AWS_REGION:s3 --user $AWS_ACCESS_KEY_ID:wrong"]
+        {
+            let read = format!("{caller} -o /dev/null -w '%{{http_code}}' $AWS_ENDPOINT_URL_S3/data/numbers");
+            let status = ns.exec("client", &["sh", "-c", &read]).await?;
+            ensure!(status.trim() == "403", "`{caller}` got {status} for a cached object");
+        }
         let copy = format!(
             "{CURL} -T /tmp/body $AWS_ENDPOINT_URL_S3/data/copy
 {CURL} -o /tmp/copy $AWS_ENDPOINT_URL_S3/data/copy
@@ -104,9 +115,11 @@ async fn env_from_keeps_its_endpoint_and_keys() -> Result<()> {
             ensure!(actual.trim() == expected, "{name} has the endpoint {actual}");
         }
         ns.wait_for_pod_ready("minio").await?;
-        let write = "curl -fsS -X PUT -d text $AWS_ENDPOINT_URL_S3/data/new";
-        eventually(Duration::from_secs(60), "the sidecar signs with the container's keys", async || {
-            ns.exec("cached", &["sh", "-c", write]).await.map(|_| Some(()))
+        let write = format!(
+            "AWS_REGION=us-east-1; echo text >/tmp/new; {CURL} -T /tmp/new $AWS_ENDPOINT_URL_S3/data/new"
+        );
+        eventually(Duration::from_secs(60), "the container's keys can write", async || {
+            ns.exec("cached", &["sh", "-c", &write]).await.map(|_| Some(()))
         })
         .await?;
         let status = ns.exec("cached", &["curl", "-fsS", "http://127.0.0.1:15470/status"]).await?;

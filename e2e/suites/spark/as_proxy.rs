@@ -1,4 +1,4 @@
-//! The manual's recipe for AWS S3, with Spark in local mode. It needs no cluster.
+//! A listener as the HTTP proxy of S3A, with Spark in local mode. It needs no cluster.
 
 use std::process::Command;
 
@@ -12,7 +12,7 @@ use testkit::{
 fn s3a_uploads_signed_chunks_and_hits_cache() -> Result<()> {
     let home = tool_path_from_script("e2e/suites/spark/build", &[])?.join("home");
     let mut script = Command::new(python_interpreter()?);
-    script.arg("-B").arg(repo_root().join("e2e/suites/s3/aws_recipe.py")).arg("s3a");
+    script.arg("-B").arg(repo_root().join("e2e/suites/s3/as_proxy.py")).arg("s3a");
     script.args([prebuilt_tool_path("minio")?, built_binary_path("sidecar")?, home]);
     checked_stdout(&mut script).map(drop)
 }

@@ -1,4 +1,4 @@
-//! The manual's recipe for AWS S3, with boto3 and DuckDB. The Spark suite covers S3A.
+//! A listener as the HTTP proxy of boto3 and DuckDB, which keep their signatures. The Spark suite covers S3A.
 
 use std::process::Command;
 
@@ -22,7 +22,7 @@ fn fill_key_fetches_gap_from_virtual_host() -> Result<()> {
 
 fn run_check(check: &str) -> Result<()> {
     let mut script = Command::new(python_interpreter()?);
-    script.arg("-B").arg(repo_root().join("e2e/suites/s3/aws_recipe.py")).arg(check);
+    script.arg("-B").arg(repo_root().join("e2e/suites/s3/as_proxy.py")).arg(check);
     script.args([prebuilt_tool_path("minio")?, built_binary_path("sidecar")?]);
     checked_stdout(&mut script).map(drop)
 }

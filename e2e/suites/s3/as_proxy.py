@@ -1,6 +1,6 @@
-"""Runs the code in docs/guides/aws-s3.md against MinIO, which has TLS, virtual hosts and the endpoint's host name.
+"""Runs clients whose HTTP proxy is a listener against MinIO, which has TLS, virtual hosts and AWS's host name.
 
-    aws_recipe.py CHECK MINIO SIDECAR [SPARK_HOME]
+    as_proxy.py CHECK MINIO SIDECAR [SPARK_HOME]
 
 The script moves into namespaces that have only loopback, so nothing can reach AWS and no process outlives it.
 """
@@ -10,8 +10,6 @@ import io
 import json
 import os
 import pathlib
-import re
-import runpy
 import socket
 import subprocess
 import sys
@@ -25,18 +23,29 @@ import boto3
 import duckdb
 import duckdb_extension_aws
 import duckdb_extension_httpfs
-import yaml
+from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from clients import MIB, error_of, pattern
 
-MANUAL = pathlib.Path(__file__).resolve().parents[3] / "docs/guides/aws-s3.md"
-BLOCKS = dict(re.findall(r"```(\w+)\n(.*?)```", MANUAL.read_text(), re.DOTALL))
 REGION = "eu-central-1"
 HOST = f"s3.{REGION}.amazonaws.com"
 ADMIN = "127.0.0.1:15470"
 USER = "sidecar-tests"
 PASSWORD = "not-a-secret-at-all"
 TIMEOUT_SECONDS = 300
+PROXY_PORT = 9000
+DUCKDB_SECRET = f"""CREATE SECRET (
+    TYPE s3, PROVIDER credential_chain, REGION '{REGION}',
+    ENDPOINT '{HOST}', USE_SSL false, HTTP_PROXY '127.0.0.1:{PROXY_PORT}'
+)"""
+S3A_SETTINGS = f"""
+spark.hadoop.fs.s3a.endpoint                  http://{HOST}
+spark.hadoop.fs.s3a.endpoint.region           {REGION}
+spark.hadoop.fs.s3a.connection.ssl.enabled    false
+spark.hadoop.fs.s3a.proxy.host                127.0.0.1
+spark.hadoop.fs.s3a.proxy.port                {PROXY_PORT}
+spark.hadoop.fs.s3a.aws.credentials.provider  software.amazon.awssdk.auth.credentials.DefaultCredentialsProvider
+"""
 
 
 def main(check: str, minio: str, sidecar: str, *arguments: str) -> None:
@@ -89,9 +98,8 @@ def check_fill() -> None:
 
 
 def connect_boto3() -> Any:
-    boto3.setup_default_session()
-    pathlib.Path("client.py").write_text(BLOCKS["python"])
-    return runpy.run_path("client.py")["s3"]
+    config = Config(proxies={"http": f"http://127.0.0.1:{PROXY_PORT}"}, s3={"addressing_style": "virtual"})
+    return boto3.Session(region_name=REGION).client("s3", endpoint_url=f"http://{HOST}", config=config)
 
 
 def check_duckdb() -> None:
@@ -115,7 +123,7 @@ def run_sql(statement: str) -> list[Any]:
     with duckdb.connect(config={"autoinstall_known_extensions": False}) as db:
         for package in [duckdb_extension_httpfs, duckdb_extension_aws]:
             db.load_extension(str(next(pathlib.Path(package.__file__).parent.glob("extensions/*/*"))))
-        db.execute(BLOCKS["sql"])
+        db.execute(DUCKDB_SECRET)
         return db.execute(statement).fetchall()
 
 
@@ -129,7 +137,7 @@ def check_s3a(home: str) -> None:
     condition = {"StringNotEquals": {"s3:x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"}}
     marker = "arn:aws:s3:::lake/*/_SUCCESS"
     log_in("s3:*", {"Effect": "Deny", "Action": "s3:PutObject", "Resource": marker, "Condition": condition})
-    pathlib.Path("spark.conf").write_text(BLOCKS["properties"])
+    pathlib.Path("spark.conf").write_text(S3A_SETTINGS)
     os.environ.update(SPARK_HOME=home, SPARK_LOCAL_IP="127.0.0.1")
     options = ["--master", "local[1]", "--properties-file", "spark.conf", "--class", "WordCount"]
     output = run(f"{home}/bin/spark-submit", *options, f"{home}/wordcount.jar", "s3a://lake/in", "s3a://lake/out", "2")
@@ -185,11 +193,11 @@ def start_minio(program: str) -> None:
 
 
 def start_sidecar(program: str, has_fill_key: bool) -> None:
-    config = yaml.safe_load(BLOCKS["yaml"])["spec"]
-    cache = config["http"][0]["cache"]
-    cache["local"] = {"directory": os.path.abspath("cache")}
+    cache = {"local": {"directory": os.path.abspath("cache")}}
+    site = {"name": "aws", "backends": [{"dns": {"host": HOST, "port": 443}}], "tls": {}}
+    config = {"http": [{"name": "s3", "port": PROXY_PORT, "cache": cache, "sites": [site]}]}
     if has_fill_key:
-        cache.update(yaml.safe_load(re.findall("`(fill: .*?)`", MANUAL.read_text())[0]))
+        cache["fill"] = {"awsSigv4": {"region": REGION}}
         log_in("s3:GetObject")
     pathlib.Path("sidecar.yaml").write_text(json.dumps(config))
     command = [program, "run", "--config", "sidecar.yaml", "--admin-address", ADMIN]
