@@ -3752,6 +3752,10 @@ spec:
                               application needs none.
                             nullable: true
                             properties:
+                              anySessionActsAsPod:
+                                description: With `asPod`, signs the requests of any
+                                  session as the pod, without verifying them.
+                                type: boolean
                               asPod:
                                 description: Makes the site the pod's own S3 endpoint.
                                 type: boolean
@@ -5385,10 +5389,13 @@ spec:
                           not: {}
                 description: Caches S3 for unmodified applications. Adds the HTTP
                   listener `s3` on 127.0.0.1:15469, and sets `AWS_ENDPOINT_URL_S3`
-                  in new pods. The sidecar signs the requests, so every caller in
-                  the pod acts as the pod's role.
+                  in new pods. Each client keeps the rights of its own credentials.
                 nullable: true
                 properties:
+                  anySessionActsAsPod:
+                    description: Signs requests that have any session token as the
+                      pod, which containers with IRSA need to use the cache.
+                    type: boolean
                   caSecret:
                     description: Secret with the CA certificates used to verify the
                       store. Defaults to the Mozilla root CAs.
@@ -5529,9 +5536,8 @@ spec:
                         belong in the members' policy
                       rule: '!has(self.members)||!(has(self.name)||has(self.local)||has(self.group))'
                   credentialsSecret:
-                    description: Secret with the signing credentials in the keys `accessKey`
-                      and `secretKey`. Defaults to the pod's role, from IRSA, EKS
-                      Pod Identity or `awsCredentials`.
+                    description: Secret with the pod's credentials in the keys `accessKey`
+                      and `secretKey`. Defaults to each container's own keys or role.
                     nullable: true
                     properties:
                       name:
@@ -5552,6 +5558,10 @@ spec:
                     maxLength: 2048
                     nullable: true
                     type: string
+                  injectRegionAndKeys:
+                    description: Gives `region`, and a random key that stands for
+                      `credentialsSecret`, to containers that set none.
+                    type: boolean
                   region:
                     description: Region of the buckets, such as `eu-central-1`.
                     maxLength: 63
@@ -5563,6 +5573,9 @@ spec:
                 x-kubernetes-validations:
                 - message: 'endpoint must not have a path: clients name the bucket'
                   rule: '!has(self.endpoint)||self.endpoint.matches(''://[^/]+/?$'')'
+                - message: 'AWS serves this endpoint only with the bucket in the host
+                    name: use the region''s, or let these clients bypass s3'
+                  rule: '!has(self.endpoint)||!self.endpoint.matches(''://s3-(accelerate|fips([.]dualstack)?[.](us-[ew]|ca-))[^/]*[.]amazonaws[.]com'')'
                 - message: caSecret needs an https endpoint
                   rule: '!has(self.caSecret)||!has(self.endpoint)||self.endpoint.startsWith(''https:'')'
               tcp:
@@ -12021,6 +12034,10 @@ spec:
                               application needs none.
                             nullable: true
                             properties:
+                              anySessionActsAsPod:
+                                description: With `asPod`, signs the requests of any
+                                  session as the pod, without verifying them.
+                                type: boolean
                               asPod:
                                 description: Makes the site the pod's own S3 endpoint.
                                 type: boolean
@@ -13684,10 +13701,13 @@ spec:
                           not: {}
                 description: Caches S3 for unmodified applications. Adds the HTTP
                   listener `s3` on 127.0.0.1:15469, and sets `AWS_ENDPOINT_URL_S3`
-                  in new pods. The sidecar signs the requests, so every caller in
-                  the pod acts as the pod's role.
+                  in new pods. Each client keeps the rights of its own credentials.
                 nullable: true
                 properties:
+                  anySessionActsAsPod:
+                    description: Signs requests that have any session token as the
+                      pod, which containers with IRSA need to use the cache.
+                    type: boolean
                   caSecret:
                     description: Secret with the CA certificates used to verify the
                       store. Defaults to the Mozilla root CAs.
@@ -13828,9 +13848,8 @@ spec:
                         belong in the members' policy
                       rule: '!has(self.members)||!(has(self.name)||has(self.local)||has(self.group))'
                   credentialsSecret:
-                    description: Secret with the signing credentials in the keys `accessKey`
-                      and `secretKey`. Defaults to the pod's role, from IRSA, EKS
-                      Pod Identity or `awsCredentials`.
+                    description: Secret with the pod's credentials in the keys `accessKey`
+                      and `secretKey`. Defaults to each container's own keys or role.
                     nullable: true
                     properties:
                       name:
@@ -13851,6 +13870,10 @@ spec:
                     maxLength: 2048
                     nullable: true
                     type: string
+                  injectRegionAndKeys:
+                    description: Gives `region`, and a random key that stands for
+                      `credentialsSecret`, to containers that set none.
+                    type: boolean
                   region:
                     description: Region of the buckets, such as `eu-central-1`.
                     maxLength: 63
@@ -13862,6 +13885,9 @@ spec:
                 x-kubernetes-validations:
                 - message: 'endpoint must not have a path: clients name the bucket'
                   rule: '!has(self.endpoint)||self.endpoint.matches(''://[^/]+/?$'')'
+                - message: 'AWS serves this endpoint only with the bucket in the host
+                    name: use the region''s, or let these clients bypass s3'
+                  rule: '!has(self.endpoint)||!self.endpoint.matches(''://s3-(accelerate|fips([.]dualstack)?[.](us-[ew]|ca-))[^/]*[.]amazonaws[.]com'')'
                 - message: caSecret needs an https endpoint
                   rule: '!has(self.caSecret)||!has(self.endpoint)||self.endpoint.startsWith(''https:'')'
               tcp:

@@ -3632,6 +3632,9 @@ spec:
                             description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none.
                             nullable: true
                             properties:
+                              anySessionActsAsPod:
+                                description: With `asPod`, signs the requests of any session as the pod, without verifying them.
+                                type: boolean
                               asPod:
                                 description: Makes the site the pod's own S3 endpoint.
                                 type: boolean
@@ -5134,9 +5137,12 @@ spec:
                       properties:
                         endpoint:
                           not: {}
-                description: Caches S3 for unmodified applications. Adds the HTTP listener `s3` on 127.0.0.1:15469, and sets `AWS_ENDPOINT_URL_S3` in new pods. The sidecar signs the requests, so every caller in the pod acts as the pod's role.
+                description: Caches S3 for unmodified applications. Adds the HTTP listener `s3` on 127.0.0.1:15469, and sets `AWS_ENDPOINT_URL_S3` in new pods. Each client keeps the rights of its own credentials.
                 nullable: true
                 properties:
+                  anySessionActsAsPod:
+                    description: Signs requests that have any session token as the pod, which containers with IRSA need to use the cache.
+                    type: boolean
                   caSecret:
                     description: Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
                     nullable: true
@@ -5267,7 +5273,7 @@ spec:
                     - message: members cannot be used with name, local or group, which belong in the members' policy
                       rule: '!has(self.members)||!(has(self.name)||has(self.local)||has(self.group))'
                   credentialsSecret:
-                    description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the pod's role, from IRSA, EKS Pod Identity or `awsCredentials`.
+                    description: Secret with the pod's credentials in the keys `accessKey` and `secretKey`. Defaults to each container's own keys or role.
                     nullable: true
                     properties:
                       name:
@@ -5287,6 +5293,9 @@ spec:
                     maxLength: 2048
                     nullable: true
                     type: string
+                  injectRegionAndKeys:
+                    description: Gives `region`, and a random key that stands for `credentialsSecret`, to containers that set none.
+                    type: boolean
                   region:
                     description: Region of the buckets, such as `eu-central-1`.
                     maxLength: 63
@@ -5298,6 +5307,8 @@ spec:
                 x-kubernetes-validations:
                 - message: 'endpoint must not have a path: clients name the bucket'
                   rule: '!has(self.endpoint)||self.endpoint.matches(''://[^/]+/?$'')'
+                - message: 'AWS serves this endpoint only with the bucket in the host name: use the region''s, or let these clients bypass s3'
+                  rule: '!has(self.endpoint)||!self.endpoint.matches(''://s3-(accelerate|fips([.]dualstack)?[.](us-[ew]|ca-))[^/]*[.]amazonaws[.]com'')'
                 - message: caSecret needs an https endpoint
                   rule: '!has(self.caSecret)||!has(self.endpoint)||self.endpoint.startsWith(''https:'')'
               tcp:

@@ -91,6 +91,7 @@ codes! {
         PodsRejected: Error, "a-pod-is-rejected", "cannot create pods";
         PolicyNotReady: Error, "a-policy-is-not-ready", "is not ready";
         PolicyWarning: Warning, "a-policy-is-not-ready", "needs attention";
+        S3CacheUnused: Warning, "responses-are-not-cached", "does not use its S3 cache";
         NoEndpoints: Warning, "connection-refused", "has no endpoints";
         CallsDenied: Error, "the-mesh", "is denied";
         PlaintextRejected: Error, "the-mesh", "is denied";

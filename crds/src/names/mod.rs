@@ -107,21 +107,42 @@ pub mod aws {
     pub const AUTHORIZATION_FILE: &str = "authorization";
     /// Path of the credentials endpoint, served on the admin port over loopback.
     pub const CREDENTIALS_ENDPOINT_PATH: &str = "/aws/credentials";
+    /// Path under which the admin port relays the credentials of EKS Pod Identity.
+    pub const RELAY_ENDPOINT_PATH: &str = "/aws/pod-identity";
     pub const URL_ENV_VAR: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
     pub const AUTHORIZATION_ENV_VAR: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 
+    /// The prefix of each partition's regions, and the domain of its endpoints. The last has all other regions.
+    const DOMAINS: [(&str, &str); 7] = [
+        ("cn-", "amazonaws.com.cn"),
+        ("eusc-", "amazonaws.eu"),
+        ("us-iso-", "c2s.ic.gov"),
+        ("us-isob-", "sc2s.sgov.gov"),
+        ("eu-isoe-", "cloud.adc-e.uk"),
+        ("us-isof-", "csp.hci.ic.gov"),
+        ("", "amazonaws.com"),
+    ];
+
     /// Returns the domain of the endpoints in a region's partition.
     pub fn domain_for_region(region: &str) -> &'static str {
-        const DOMAINS: [(&str, &str); 6] = [
-            ("cn-", "amazonaws.com.cn"),
-            ("eusc-", "amazonaws.eu"),
-            ("us-iso-", "c2s.ic.gov"),
-            ("us-isob-", "sc2s.sgov.gov"),
-            ("eu-isoe-", "cloud.adc-e.uk"),
-            ("us-isof-", "csp.hci.ic.gov"),
-        ];
-        let found = DOMAINS.into_iter().find(|(prefix, _)| region.starts_with(prefix));
-        found.map_or("amazonaws.com", |(_, domain)| domain)
+        DOMAINS.into_iter().find(|(prefix, _)| region.starts_with(prefix)).map_or("", |(_, domain)| domain)
+    }
+
+    /// Returns the labels of a lowercase host name that precede the domain of a partition.
+    pub fn strip_domain(host: &str) -> Option<&str> {
+        DOMAINS.iter().find_map(|(_, domain)| host.strip_suffix(domain)?.strip_suffix('.'))
+    }
+
+    /// Returns `true` for an endpoint of S3 in any partition. The same domains also name customers' own servers.
+    pub fn is_s3_host(host: &str) -> bool {
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        let is_s3 =
+            |label: &str| label == "s3" || label.starts_with("s3-") || label.starts_with("s3express-");
+        let is_region = |label: &str| label.ends_with(|last: char| last.is_ascii_digit());
+        let mut labels = strip_domain(&host).unwrap_or_default().rsplit('.');
+        labels
+            .find(|label| is_s3(label) || !is_region(label) && !["dualstack", "vpce"].contains(label))
+            .is_some_and(is_s3)
     }
 }
 
@@ -267,6 +288,27 @@ mod tests {
             (vec![], None),
         ] {
             assert_eq!(newest_config_key(keys), newest);
+        }
+    }
+
+    #[test]
+    fn s3_hosts_are_recognized_in_every_partition() {
+        for (host, expected) in [
+            ("s3.amazonaws.com", true),
+            ("lake.S3.eu-west-1.amazonaws.com.", true),
+            ("s3-us-west-2.amazonaws.com", true),
+            ("s3.dualstack.cn-north-1.amazonaws.com.cn", true),
+            ("s3.eusc-de-east-1.amazonaws.eu", true),
+            ("s3.us-isob-east-1.sc2s.sgov.gov", true),
+            ("lake.s3-fips.us-gov-west-1.amazonaws.com", true),
+            ("bucket.vpce-1a2b.s3.us-east-1.vpce.amazonaws.com", true),
+            ("s3-gateway-12.us-east-1.elb.amazonaws.com", false),
+            ("s3-gateway-12.elb.us-east-1.amazonaws.com", false),
+            ("ec2-10-0-0-1.compute-1.amazonaws.com", false),
+            ("s3.notamazonaws.com", false),
+            ("s3.example.com", false),
+        ] {
+            assert_eq!(aws::is_s3_host(host), expected, "{host}");
         }
     }
 }

@@ -288,8 +288,7 @@ pub struct SidecarPolicySpec {
     pub udp: Vec<UdpListenerSpec>,
 
     /// Caches S3 for unmodified applications. Adds the HTTP listener `s3` on 127.0.0.1:15469, and sets
-    /// `AWS_ENDPOINT_URL_S3` in new pods. The sidecar signs the requests, so every caller in the pod acts as the
-    /// pod's role.
+    /// `AWS_ENDPOINT_URL_S3` in new pods. Each client keeps the rights of its own credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Spec>,
 

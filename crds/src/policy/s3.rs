@@ -26,6 +26,10 @@ use crate::{
     "message": "endpoint must not have a path: clients name the bucket",
     "refusedIf": "`endpoint` has a path",
 }), json!({
+    "rule": "!has(self.endpoint) || !self.endpoint.matches('://s3-(accelerate|fips([.]dualstack)?[.](us-[ew]|ca-))[^/]*[.]amazonaws[.]com')",
+    "message": "AWS serves this endpoint only with the bucket in the host name: use the region's, or let these clients bypass s3",
+    "refusedIf": "`endpoint` is S3's accelerated endpoint, or a FIPS endpoint outside GovCloud",
+}), json!({
     "rule": "!has(self.caSecret) || !has(self.endpoint) || self.endpoint.startsWith('https:')",
     "message": "caSecret needs an https endpoint",
     "refusedIf": "`caSecret` is set and `endpoint` starts with `http://`",
@@ -40,10 +44,20 @@ pub struct S3Spec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<HttpUrl>,
 
-    /// Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the pod's role,
-    /// from IRSA, EKS Pod Identity or `awsCredentials`.
+    /// Secret with the pod's credentials in the keys `accessKey` and `secretKey`. Defaults to each container's own
+    /// keys or role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret: Option<SecretReference>,
+
+    /// Signs requests that have any session token as the pod, which containers with IRSA need to use the cache.
+    /// The sidecar cannot verify these sessions, so a narrower, expired or forged one gets all of the pod's rights.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub any_session_acts_as_pod: bool,
+
+    /// Gives `region`, and a random key that stands for `credentialsSecret`, to containers that set none. These
+    /// hide a region or credentials in the image or on the node, also from the clients of other AWS services.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inject_region_and_keys: bool,
 
     /// Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -100,16 +114,21 @@ pub struct S3CacheSpec {
 }
 
 impl S3Spec {
+    /// Returns the URL of the store.
+    pub fn store_url(&self) -> Result<HttpUrl, ValueError> {
+        match &self.endpoint {
+            Some(endpoint) => Ok(endpoint.clone()),
+            None => format!("https://s3.{}.{}", self.region, aws::domain_for_region(&self.region)).parse(),
+        }
+    }
+
     pub(super) fn to_listener(&self) -> Result<HttpListenerSpec, ValueError> {
         let cache = self.cache.clone().unwrap_or_default().into_cache()?;
         Ok(HttpListenerSpec { cache, ..HttpListenerSpec::new(S3_LISTENER, S3_PORT, vec![self.to_site()?]) })
     }
 
     fn to_site(&self) -> Result<SiteSpec, ValueError> {
-        let endpoint = match &self.endpoint {
-            Some(endpoint) => endpoint.clone(),
-            None => format!("https://s3.{}.{}", self.region, aws::domain_for_region(&self.region)).parse()?,
-        };
+        let endpoint = self.store_url()?;
         let mut tls = SiteTlsSpec { ca_secret: self.ca_secret.clone(), ..SiteTlsSpec::default() };
         let mut backend = BackendReference { service: None, addresses: None, dns: None, weight: 1 };
         if let Ok(ip) = endpoint.host().parse() {
@@ -126,6 +145,7 @@ impl S3Spec {
         let keys = AwsKeysSecret { credentials_secret: self.credentials_secret.clone() };
         site.aws_sigv4 = Some(AwsSigv4Spec {
             as_pod: true,
+            any_session_acts_as_pod: self.any_session_acts_as_pod,
             unsigned_payload: !endpoint.is_secure(),
             ..AwsSigv4Spec::new(&self.region, keys)
         });

@@ -45,10 +45,14 @@ pub struct AwsSigv4Settings<K> {
     )]
     pub client_endpoints: Vec<String>,
 
-    /// Makes the site the pod's own S3 endpoint. Requests are never signed with the node's role or an AWS
-    /// profile, presigned URLs are signed again, and buckets in other AWS regions are found.
+    /// Makes the site the pod's own S3 endpoint. A request is signed only if its own signature verifies against
+    /// credentials that the sidecar holds. Buckets in other AWS regions are found.
     #[serde(default, skip_serializing_if = "is_default")]
     pub as_pod: bool,
+
+    /// With `asPod`, signs the requests of any session as the pod, without verifying them. IRSA needs this.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub any_session_acts_as_pod: bool,
 }
 
 impl<K> AwsSigv4Settings<K> {
@@ -61,6 +65,7 @@ impl<K> AwsSigv4Settings<K> {
             unsigned_payload: false,
             client_endpoints: Vec::new(),
             as_pod: false,
+            any_session_acts_as_pod: false,
         }
     }
 
@@ -72,12 +77,15 @@ impl<K> AwsSigv4Settings<K> {
 
     /// Returns a copy with a different credential source.
     pub fn with_keys<T>(&self, keys: T) -> AwsSigv4Settings<T> {
-        let Self { region, service, unsigned_payload, .. } = self;
-        let region = region.clone();
-        let service = service.clone();
-        let unsigned_payload = *unsigned_payload;
-        let client_endpoints = self.client_endpoints.clone();
-        AwsSigv4Settings { region, service, keys, unsigned_payload, client_endpoints, as_pod: self.as_pod }
+        AwsSigv4Settings {
+            region: self.region.clone(),
+            service: self.service.clone(),
+            keys,
+            unsigned_payload: self.unsigned_payload,
+            client_endpoints: self.client_endpoints.clone(),
+            as_pod: self.as_pod,
+            any_session_acts_as_pod: self.any_session_acts_as_pod,
+        }
     }
 }
 
