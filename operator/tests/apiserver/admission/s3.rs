@@ -20,6 +20,11 @@ async fn rejects_contradictory_settings() -> Result<()> {
     let listener = json!({"name": "s3", "port": 9000, "backends": [{"addresses": ["10.9.0.1:80"]}]});
     for (spec, expected) in [
         (json!({"s3": {"endpoint": "https://store.invalid/bucket"}}), "must not have a path"),
+        (json!({"s3": {"endpoint": "https://s3-fips.us-east-1.amazonaws.com"}}), "bucket in the host name"),
+        (
+            json!({"s3": {"endpoint": "https://s3-accelerate.dualstack.amazonaws.com"}}),
+            "bucket in the host name",
+        ),
         (json!({"s3": {"endpoint": null}}), "spec.s3.endpoint: Unsupported value"),
         (
             json!({"s3": {"endpoint": "http://store.invalid", "caSecret": {"name": "a"}}}),

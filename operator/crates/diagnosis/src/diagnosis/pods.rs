@@ -53,7 +53,8 @@ pub(super) fn check_pods(survey: &MeshSurvey, objects: &ClusterObjects, now: Tim
         let is_near_sidecars = namespaces.contains(pod.namespace());
         let state =
             check_sidecar_exit(pod, now).or_else(|| check_readiness(pod, now).filter(|_| is_near_sidecars));
-        for problem in state.into_iter().chain(check_redirect(pod)).chain(check_opt_in(pod)) {
+        let settings = check_redirect(pod).into_iter().chain(check_s3(pod, survey)).chain(check_opt_in(pod));
+        for problem in state.into_iter().chain(settings) {
             groups.entry((&pod.workload, problem.code, problem.fix.clone())).or_insert((problem, 0)).1 += 1;
         }
     }
@@ -115,6 +116,16 @@ fn check_redirect(pod: &SurveyedPod) -> Option<Problem> {
         format!("Pod {} {state}: {why}", pod.name),
         fix,
     ))
+}
+
+/// Reports a pod whose containers all bypass `spec.s3`. That is an error if the same goes for all pods of its policy.
+fn check_s3(pod: &SurveyedPod, survey: &MeshSurvey) -> Option<Problem> {
+    let detail = format!("No container of pod {} uses it: {}", pod.name, pod.s3_bypass_reason.as_ref()?);
+    let is_used =
+        survey.pods.iter().any(|other| other.has_s3_clients && other.policy_name == pod.policy_name);
+    let fix = "Remove that cause and restart the pods, or stop selecting them with the policy.";
+    let problem = Problem::new(Code::S3CacheUnused, &pod.workload, detail, fix);
+    Some(Problem { severity: if is_used { Severity::Warning } else { Severity::Error }, ..problem })
 }
 
 fn check_opt_in(pod: &SurveyedPod) -> impl Iterator<Item = Problem> {

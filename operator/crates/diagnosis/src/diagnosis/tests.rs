@@ -91,6 +91,22 @@ fn healthy_shop_has_no_problem_during_rolling_update() {
 }
 
 #[test]
+fn bypassed_s3_is_error_unless_another_pod_uses_it() {
+    let mut bypassing = pod("job", 7, "Transparent");
+    bypassing["spec"]["containers"][1]["env"] =
+        json!([{"name": "SIDECAR_S3_BYPASSED", "value": "the reason"}]);
+    let mut client = pod("reader", 8, "Transparent");
+    client["spec"]["containers"][0]["env"] =
+        json!([{"name": "SIDECAR_ADDED_ENV", "value": "AWS_ENDPOINT_URL_S3"}]);
+    let mut survey = shop(&[]);
+    for (pod, severity) in [(bypassing, Severity::Error), (client, Severity::Warning)] {
+        survey.add_pod(pod, Some(&[]));
+        let problem = only(&survey, &ClusterObjects::default(), Code::S3CacheUnused, severity);
+        assert!(problem.subject == "deploy/job" && problem.detail.contains("the reason"), "{problem:?}");
+    }
+}
+
+#[test]
 fn starting_sidecar_has_problem_only_once_stuck() {
     for (since, is_reported) in [("2026-01-01T11:59:55Z", false), ("2026-01-01T11:50:00Z", true)] {
         let mut survey = shop(&[]);

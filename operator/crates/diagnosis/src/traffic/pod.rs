@@ -8,6 +8,7 @@ use crds::{
     mesh::{MeshCapture, MeshReport, SERVED_PORTS_ENV_VAR, ServedPort},
     names::{SIDECAR_CONTAINER, annotations},
     policy::{MeshSpec, SidecarPolicy},
+    s3_clients::BYPASSED_VARIABLE,
     settings::{MeshAccess, MeshAllowRule, MeshCall, MeshDecision, MeshMode, names_account},
     units::IpNetwork,
 };
@@ -18,7 +19,7 @@ use k8s_openapi::{
 };
 use kube::ResourceExt;
 use operator_injection::{
-    inject::{captured::BypassedHostname, mesh::PodMesh, opt_in, services::ServicePortInfo},
+    inject::{captured::BypassedHostname, mesh::PodMesh, opt_in, s3, services::ServicePortInfo},
     sidecar_report::{SidecarReport, sanitize},
 };
 use serde::Serialize;
@@ -62,10 +63,14 @@ pub struct SurveyedPod {
     /// The ports that the kubelet probes.
     pub(crate) probed_ports: Vec<u16>,
     pub not_captured: Vec<BypassedHostname>,
+    /// Whether a container has the address of `spec.s3`.
+    pub has_s3_clients: bool,
+    /// Why the containers bypass `spec.s3`, if all do.
+    pub(crate) s3_bypass_reason: Option<String>,
     pub policy_name: Option<String>,
     /// The generation of the policy when the pod was created.
     pub(crate) policy_generation: Option<i64>,
-    pub(crate) created_at: Option<Timestamp>,
+    pub created_at: Option<Timestamp>,
     pub policy: Option<Arc<SidecarPolicy>>,
     /// Whether `policy` is a proposal whose rules differ from those by which the sidecar counts denials.
     pub(super) has_unapplied_rules: bool,
@@ -99,10 +104,13 @@ impl SurveyedPod {
         let spec = pod.spec.unwrap_or_default();
         let status = pod.status.unwrap_or_default();
         let containers = || spec.init_containers.iter().flatten().chain(&spec.containers);
-        let sidecars = containers().filter(|container| container.name == SIDECAR_CONTAINER);
-        let mut variables = sidecars.flat_map(|sidecar| sidecar.env.iter().flatten());
-        let served_ports = variables.find(|variable| variable.name == SERVED_PORTS_ENV_VAR);
-        let served_ports = served_ports.and_then(|variable| variable.value.as_deref());
+        let variable = |name: &str, is_sidecar: bool| {
+            let owners = containers().filter(|container| (container.name == SIDECAR_CONTAINER) == is_sidecar);
+            let mut variables = owners.flat_map(|container| container.env.iter().flatten());
+            variables.find(|variable| variable.name == name)?.value.as_deref()
+        };
+        let served_ports = variable(SERVED_PORTS_ENV_VAR, true);
+        let s3_bypass_reason = variable(BYPASSED_VARIABLE, true).map(sanitize);
         let account = spec.service_account_name.as_deref().unwrap_or("default");
         let ips = status.pod_ips.into_iter().flatten().filter(|_| spec.host_network != Some(true));
         let ports = containers().flat_map(|container| container.ports.iter().flatten());
@@ -129,6 +137,8 @@ impl SurveyedPod {
             served_ports: ServedPort::parse_list(served_ports.unwrap_or_default()),
             probed_ports: containers().flat_map(probed_ports).collect(),
             not_captured: not_captured.map(|text| BypassedHostname::parse_list(text)).unwrap_or_default(),
+            has_s3_clients: s3_bypass_reason.is_none() && variable(s3::ADDED_VARIABLE, false).is_some(),
+            s3_bypass_reason,
             policy_name: annotations.get(annotations::INJECTED_POLICY).cloned(),
             policy_generation: annotations
                 .get(annotations::INJECTED_GENERATION)

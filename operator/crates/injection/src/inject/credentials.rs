@@ -25,7 +25,7 @@ pub(super) const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGIO
 
 /// Environment variables that select an AWS configuration file. Setting [`REGION_VARIABLES`] would override
 /// the region in that file.
-pub(super) const PROFILE_VARIABLES: [&str; 2] = ["AWS_PROFILE", "AWS_CONFIG_FILE"];
+const PROFILE_VARIABLES: [&str; 2] = ["AWS_PROFILE", "AWS_CONFIG_FILE"];
 
 pub(super) fn credentials_volume() -> Value {
     json!({"name": volumes::CREDENTIALS, "emptyDir": {"medium": "Memory", "sizeLimit": volumes::CREDENTIALS_SIZE}})
@@ -136,7 +136,7 @@ fn sets_region(container: &Value) -> bool {
 
 /// Returns `true` if the container's `envFrom` might set one of these variables. The webhook cannot read those
 /// sources, and an injected `env` entry would override them.
-pub(super) fn may_set_via_env_from(container: &Value, names: &[&str]) -> bool {
+fn may_set_via_env_from(container: &Value, names: &[&str]) -> bool {
     let mut sources = container.get("envFrom").and_then(Value::as_array).into_iter().flatten();
     sources.any(|source| {
         let prefix = source.get("prefix").and_then(Value::as_str).unwrap_or_default();

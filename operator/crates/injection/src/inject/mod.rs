@@ -169,8 +169,8 @@ pub struct InjectRequest<'a> {
     pub claim_templates: &'a [&'a str],
     /// Whether the namespace enables injection for pods without an inject annotation.
     pub namespace_opted_in: bool,
-    /// UID of the admission request, used to pick canary pods for a new image. Empty if the caller is not the
-    /// webhook.
+    /// UID of the admission request, which picks canary pods for a new image and seeds the pod's S3 key, so never
+    /// log it. Empty if the caller is not the webhook.
     pub uid: &'a str,
     /// Looks up the Services whose traffic the policy redirects to the sidecar.
     pub services: &'a dyn ServiceInfoSource,
@@ -369,7 +369,7 @@ fn inject_opted_in_pod(
         let decision = start_order::restore(decision, request.pod, traffic.mesh.record.capture.is_some());
         // The manifest may be from before the policy had `s3`, and lack the volumes to serve it.
         let serves_s3 = !is_outdated || s3::is_configured(pod);
-        let decision = if serves_s3 { s3::configure(decision, request.pod, &policy.spec) } else { decision };
+        let decision = if serves_s3 { s3::configure(decision, request, &policy.spec) } else { decision };
         return Ok(requirements::record(decision, pod, &unmet));
     }
     conflict::check_reserved_names(pod)?;
@@ -413,7 +413,7 @@ fn inject_opted_in_pod(
     traffic.captured.check_tls(&policy.name_any())?;
     warnings.extend(traffic.check_exempt_containers(pod, &policy, &template)?);
     let decision = build_full_injection(pod, &policy, template, &profile, &traffic, warnings)?;
-    Ok(requirements::record(s3::configure(decision, request.pod, &policy.spec), pod, &unmet))
+    Ok(requirements::record(s3::configure(decision, request, &policy.spec), pod, &unmet))
 }
 
 /// The changes that route a pod's traffic through its sidecar.

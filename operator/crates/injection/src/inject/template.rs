@@ -75,6 +75,8 @@ pub(super) struct SidecarTemplate {
     aws_region: Option<String>,
     /// The region of the policy's `s3`, which gives variables to user containers.
     s3_region: Option<String>,
+    /// Its `anySessionActsAsPod` and `injectRegionAndKeys`, if either is set.
+    s3_switches: Option<[bool; 2]>,
     /// All hostnames that the policy routes through the sidecar, including any that a given pod skips.
     captured_hostnames: Vec<String>,
     /// The capture that the policy's mesh requests, even if a given pod cannot have it.
@@ -245,6 +247,8 @@ impl SidecarTemplate {
         let names = captured::names::hostnames_for_template_hash(&policy.spec);
         let aws_region = aws_spec.and_then(|aws_spec| aws_spec.settings.region.clone());
         let serves_aws_credentials = aws_spec.is_some();
+        let s3_switches =
+            policy.spec.s3.as_ref().map(|s3| [s3.any_session_acts_as_pod, s3.inject_region_and_keys]);
         Ok(Self {
             placement,
             container,
@@ -257,6 +261,7 @@ impl SidecarTemplate {
             serves_aws_credentials,
             aws_region,
             s3_region: policy.spec.s3.as_ref().map(|s3| s3.region.clone()),
+            s3_switches: s3_switches.filter(|switches| switches.contains(&true)),
             captured_hostnames: names,
             added_kv_group: kv_group::added_store(policy).map(str::to_owned),
             named_group: Some(kv_group::main_group(policy))
@@ -327,6 +332,8 @@ impl SidecarTemplate {
             #[serde(skip_serializing_if = "Option::is_none")]
             s3_region: Option<&'a String>,
             #[serde(skip_serializing_if = "Option::is_none")]
+            s3_switches: Option<[bool; 2]>,
+            #[serde(skip_serializing_if = "Option::is_none")]
             mesh: Option<MeshCapture>,
             #[serde(skip_serializing_if = "Option::is_none")]
             kv_group: Option<&'a String>,
@@ -342,6 +349,7 @@ impl SidecarTemplate {
             names: &self.captured_hostnames,
             aws_region: self.aws_region.as_ref(),
             s3_region: self.s3_region.as_ref(),
+            s3_switches: self.s3_switches,
             mesh: self.mesh_capture,
             kv_group: self.added_kv_group.as_ref(),
             named_group: self.named_group.as_ref(),

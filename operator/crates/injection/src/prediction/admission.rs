@@ -17,6 +17,7 @@ use super::{
 use crate::inject::{
     self, InjectDecision, InjectError, InjectRequest,
     captured::{BypassedHostname, SkipReason, TLS_BYPASS_WARNING_SUFFIX},
+    s3::S3Usage,
     select::resolve_recorded_policy,
     uninject::without_sidecar,
 };
@@ -36,6 +37,7 @@ pub(super) struct InjectedPod {
     pub(super) policy: Arc<SidecarPolicy>,
     pub(super) annotations: BTreeMap<String, String>,
     pub(super) warnings: Vec<String>,
+    pub(super) s3: Option<S3Usage>,
     spec: Value,
 }
 
@@ -84,6 +86,7 @@ impl Admission {
                 let policy = resolve_recorded_policy(policies, namespace, &policy);
                 match policy.zip(apply_patch(pod, &patch)) {
                     Some((policy, mut pod)) => Self::Injected(InjectedPod {
+                        s3: S3Usage::new(&pod, &policy.spec),
                         policy,
                         annotations: metadata_map(&pod, "annotations"),
                         warnings,
@@ -115,10 +118,6 @@ fn apply_patch(mut pod: Value, patch: &[inject::PatchOperation]) -> Option<Value
 impl InjectedPod {
     pub(super) fn annotation(&self, key: &str) -> &str {
         self.annotations.get(key).map_or("", String::as_str)
-    }
-
-    pub(super) fn account_needing_role(&self) -> Option<String> {
-        inject::s3::account_needing_role(&self.spec, &self.policy.spec)
     }
 
     /// Lists the names and ports whose calls reach the sidecar.

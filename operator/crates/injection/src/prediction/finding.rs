@@ -42,11 +42,11 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(super) fn new(effect: Effect, message: impl Into<String>) -> Self {
+    pub fn new(effect: Effect, message: impl Into<String>) -> Self {
         Self { effect, message: message.into(), fix: None }
     }
 
-    pub(super) fn with_fix(self, fix: impl Into<String>) -> Self {
+    pub fn with_fix(self, fix: impl Into<String>) -> Self {
         Self { fix: Some(fix.into()), ..self }
     }
 }

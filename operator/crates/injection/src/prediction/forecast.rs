@@ -20,6 +20,7 @@ use crate::{
     index::PolicyList,
     inject::{
         InjectError, describe_injection,
+        s3::S3Usage,
         select::{is_cluster_scoped, resolve_recorded_policy, selector_matches, selects_everything},
     },
 };
@@ -30,8 +31,8 @@ pub struct Forecast {
     pub policies: Vec<Vec<Finding>>,
     /// The findings for each workload, in the same order.
     pub workloads: Vec<Vec<Finding>>,
-    /// For each workload, the ServiceAccount that must give its new pods an AWS role, if any.
-    pub accounts_needing_role: Vec<Option<String>>,
+    /// For each workload, how its new pods use `spec.s3`.
+    pub s3: Vec<Option<S3Usage>>,
 }
 
 /// Predicts what `change` does to `workloads`. If nothing changes, predicts what replacing their pods does.
@@ -55,6 +56,7 @@ pub fn predict(change: &PolicyChange, workloads: &[Workload], environment: &Envi
     };
     let check_workload = |case: &Case<'_>| {
         let mut findings = case.check_new_pods();
+        findings.extend(case.check_unused_s3(&cases));
         if matches!(case.new, Admission::NotOptedIn) {
             findings.extend(case.check_missing_opt_in(change, is_used));
         }
@@ -64,7 +66,7 @@ pub fn predict(change: &PolicyChange, workloads: &[Workload], environment: &Envi
     Forecast {
         policies: change.proposed.iter().map(check_proposed).collect(),
         workloads: cases.iter().map(check_workload).collect(),
-        accounts_needing_role: cases.iter().map(|case| case.new.injected()?.account_needing_role()).collect(),
+        s3: cases.iter().map(|case| case.new.injected()?.s3.clone()).collect(),
     }
 }
 
@@ -166,6 +168,18 @@ impl<'a> Case<'a> {
             }
         }
         findings
+    }
+
+    /// Reports new pods whose containers all bypass `spec.s3`. That is only a warning if the policy's cache serves
+    /// another workload.
+    fn check_unused_s3(&self, all: &[Self]) -> Option<Finding> {
+        let pod = self.new.injected()?;
+        let reason = pod.s3.as_ref()?.bypass_reason.as_ref()?;
+        let has_clients = |other: &InjectedPod| other.s3.as_ref().is_some_and(|s3| !s3.clients.is_empty());
+        let mut others = all.iter().filter_map(|case| case.new.injected());
+        let is_used = others.any(|other| other.policy.spec.s3 == pod.policy.spec.s3 && has_clients(other));
+        let effect = if is_used { Effect::Warning } else { Effect::NoEffect };
+        Some(Finding::new(effect, format!("its S3 cache would do nothing, because {reason}")))
     }
 
     fn describe_rejection(&self, error: &InjectError) -> Finding {

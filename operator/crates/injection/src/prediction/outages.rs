@@ -1,10 +1,15 @@
 //! Finds the calls that would fail and the data that would be lost if a pod got another configuration.
 
-use crds::config::{HttpListener, KvStore, PathMatchType, RouteMatch, SidecarConfig, TcpListener};
+use crds::{
+    config::{HttpListener, KvStore, PathMatchType, RouteMatch, SidecarConfig, TcpListener},
+    names::S3_PORT,
+};
 
 use super::{Effect, Finding};
 
 const ADD_CATCH_ALL: &str = "add a route without matches, such as {name: default}";
+const LEAVE_S3: &str = "first roll out pods that set AWS_ENDPOINT_URL_S3 to the store's own endpoint";
+const KEEP_PORT: &str = "keep it until no client uses it";
 const EXPORT_DATA: &str = "save the data first with `kubectl sidecar kv export`";
 
 /// Compares the configuration that a workload has, if any, with the one that it would get.
@@ -19,6 +24,7 @@ pub(super) fn compare_configs(old: Option<&SidecarConfig>, new: &SidecarConfig) 
         let previous = old.and_then(|old| old.http.iter().find(is_same));
         findings.extend(check_routes(previous, listener, old.is_some()));
         findings.extend(previous.and_then(|previous| check_tls(previous, listener)));
+        findings.extend(previous.and_then(|previous| check_sessions(previous, listener)));
     }
     if let Some(old) = old {
         findings.extend(new.tcp.iter().filter_map(|listener| check_tcp_default(&old.tcp, listener)));
@@ -97,6 +103,15 @@ fn check_tls(old: &HttpListener, new: &HttpListener) -> Option<Finding> {
     Some(Finding::new(Effect::Outage, message).with_fix("serve the new protocol on another port first"))
 }
 
+fn check_sessions(old: &HttpListener, new: &HttpListener) -> Option<Finding> {
+    let accepts_any = |listener: &HttpListener| {
+        listener.sites.iter().flat_map(|site| &site.aws_sigv4).any(|signing| signing.any_session_acts_as_pod)
+    };
+    let message =
+        format!("listener {} loses anySessionActsAsPod, so it would deny running pods with IRSA", new.name);
+    (accepts_any(old) && !accepts_any(new)).then(|| Finding::new(Effect::Outage, message).with_fix(LEAVE_S3))
+}
+
 fn check_tcp_default(old: &[TcpListener], new: &TcpListener) -> Option<Finding> {
     let has_default = |listener: &TcpListener| !listener.backends.is_empty() || !listener.sites.is_empty();
     if has_default(new) || !old.iter().any(|old| old.name == new.name && has_default(old)) {
@@ -118,16 +133,17 @@ fn check_closed_ports(old: &SidecarConfig, new: &SidecarConfig) -> Vec<Finding> 
         });
         if !is_served {
             let port = if listener.port == 0 { String::new() } else { format!(" port {}", listener.port) };
-            closed.push(format!("listener {} stops serving {}{port}", listener.name, listener.address));
+            let fix = if listener.port == S3_PORT { LEAVE_S3 } else { KEEP_PORT };
+            closed
+                .push((format!("listener {} stops serving {}{port}", listener.name, listener.address), fix));
         }
     }
     if let (Some(old), Some(new)) = (&old.kv, &new.kv) {
         let ports = old.settings.client_ports().filter(|port| !new.settings.uses_port(*port));
-        closed.extend(ports.map(|port| format!("the store stops serving port {port}")));
+        closed.extend(ports.map(|port| (format!("the store stops serving port {port}"), KEEP_PORT)));
     }
-    let describe = |cause| {
-        Finding::new(Effect::Outage, format!("{cause}, so connections to it would be refused"))
-            .with_fix("keep it until no client uses it")
+    let describe = |(cause, fix)| {
+        Finding::new(Effect::Outage, format!("{cause}, so connections to it would be refused")).with_fix(fix)
     };
     closed.into_iter().map(describe).collect()
 }

@@ -7,6 +7,8 @@ mod mesh;
 mod proposed;
 mod references;
 pub(super) mod running;
+mod s3_calls;
+mod s3_settings;
 mod selector;
 
 use std::io::{self, Write};

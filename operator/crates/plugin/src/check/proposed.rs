@@ -6,17 +6,17 @@ use std::{collections::BTreeSet, path::PathBuf};
 use clap::ValueEnum;
 use crds::{names, policy::SidecarPolicy};
 use kube::{Client, ResourceExt};
-use operator_injection::prediction::{self, Effect, Workload};
+use operator_injection::prediction::{self, Effect, Forecast, Workload};
 use serde::Serialize;
 
 use super::{
-    aws_identity::check_account, mesh, references::load_service_references,
+    aws_identity::add_account_role, mesh, references::load_service_references, s3_settings::check_clients,
     selector::describe_unmatched_selector,
 };
 use crate::{
     finding::{Finding, Severity},
     manifests::{
-        documents::DocumentError,
+        documents::{Document, DocumentError},
         policies::{self, LoadedPolicyFiles},
     },
     offline::misplaced_inject_findings,
@@ -54,7 +54,7 @@ impl FileCheck<'_> {
         let unreadable = previous.errors.iter().map(|error| format!("not compared with {error}"));
         findings.extend(unreadable.map(|text| Finding::new(Severity::Warning, text)));
 
-        let inputs = PredictionInputs::for_files(&files, &previous, client, namespace).await;
+        let mut inputs = PredictionInputs::for_files(&files, &previous, client, namespace).await;
         let mut problems = Vec::new();
         for (policy, proposed) in files.policies.iter().zip(&inputs.change.proposed) {
             let owner = proposed.namespace().unwrap_or_default();
@@ -66,13 +66,7 @@ impl FileCheck<'_> {
             );
             problems.push(found);
         }
-        let mut forecast = inputs.predict();
-        let accounts = inputs.workloads.iter().zip(&forecast.accounts_needing_role);
-        for ((workload, account), found) in accounts.zip(&mut forecast.workloads) {
-            if let Some(account) = account {
-                found.extend(check_account(&workload.namespace, account, &files.documents, client).await);
-            }
-        }
+        let mut forecast = predict_with_aws_roles(&mut inputs, &files.documents, client).await;
         // The forecast lacks the invalid policy, which may be meant for any workload.
         if has_invalid_policy && forecast.workloads.iter().any(|found| !found.is_empty()) {
             forecast.workloads.clear();
@@ -157,6 +151,29 @@ impl WorkloadReport {
     }
 }
 
+/// Predicts again if a workload has `spec.s3`, which depends on its role and on the sources of its `envFrom`.
+async fn predict_with_aws_roles(
+    inputs: &mut PredictionInputs,
+    manifests: &[Document],
+    client: Option<&Client>,
+) -> Forecast {
+    let forecast = inputs.predict();
+    let mut about_accounts = Vec::new();
+    for (index, usage) in forecast.s3.iter().enumerate() {
+        let Some(usage) = usage else { continue };
+        about_accounts
+            .push((index, add_account_role(&mut inputs.workloads[index], usage, manifests, client).await));
+    }
+    let mut forecast = if about_accounts.is_empty() { forecast } else { inputs.predict() };
+    for (index, about_account) in about_accounts {
+        let found = &mut forecast.workloads[index];
+        found.splice(..0, about_account);
+        let usage = forecast.s3[index].iter();
+        found.extend(usage.flat_map(|usage| check_clients(&inputs.workloads[index], usage, manifests)));
+    }
+    forecast
+}
+
 fn as_allowed(effect: Effect) -> Option<AllowedEffect> {
     match effect {
         Effect::Rejection => Some(AllowedEffect::Rejection),
@@ -239,10 +256,10 @@ spec:
         for (spec, annotation, fails) in [
             ("s3: {region: a}", "", true),
             ("s3: {region: a}", "eks.amazonaws.com/role-arn: ''", true),
-            ("s3: {region: a}", "eks.amazonaws.com/role-arn: a", false),
+            ("s3: {region: a, anySessionActsAsPod: true}", "eks.amazonaws.com/role-arn: a", false),
             ("s3: {region: a}", "sidecar.io/pod-identity: 'true'", false),
             ("s3: {region: a}, awsCredentials: {sts: 'https://sts.invalid'}", "", false),
-            ("s3: {region: a, credentialsSecret: {name: a}}", "", false),
+            ("s3: {region: a, credentialsSecret: {name: a}, injectRegionAndKeys: true}", "", false),
             ("s3: {region: a, cache: {group: {readers: [shop/job]}}}", "", false),
         ] {
             let results = check_text(&format!(
@@ -256,6 +273,80 @@ spec:
                 fails.then_some(true),
                 "{results:?}"
             );
+        }
+    }
+
+    fn s3_policy(fields: &str) -> String {
+        format!(
+            "apiVersion: sidecar.io/v1alpha1\nkind: SidecarPolicy\nmetadata: {{name: s3}}\nspec: {{{fields}}}\n---\n"
+        )
+    }
+
+    #[tokio::test]
+    async fn reports_s3_that_would_do_nothing() {
+        let irsa = "eks.amazonaws.com/role-arn: a";
+        let secret = "credentialsSecret: {name: a}";
+        let minio = "credentialsSecret: {name: a}, endpoint: 'http://minio.invalid:9000'";
+        let env_from = ", envFrom: [{configMapRef: {name: settings}}]";
+        for (s3, annotation, container, data, expected) in [
+            ("", irsa, "", "", Some((Severity::Error, "s3.anySessionActsAsPod"))),
+            (secret, irsa, "", "", Some((Severity::Error, "it has a role"))),
+            (secret, "", "", "", Some((Severity::Error, "s3.injectRegionAndKeys"))),
+            (minio, "", "", "", Some((Severity::Note, "s3.injectRegionAndKeys"))),
+            ("", "", env_from, "LOG: warn", Some((Severity::Error, "no AWS role"))),
+            ("", "", env_from, "AWS_ACCESS_KEY_ID: a", None),
+            ("", "", ", envFrom: [{secretRef: {name: elsewhere}}]", "", None),
+            (minio, "", env_from, "NO_PROXY: minio.invalid", None),
+            (
+                minio,
+                "",
+                env_from,
+                "S3_HOST: 'minio.invalid:9000'",
+                Some((Severity::Warning, "endpoint in S3_HOST")),
+            ),
+            (
+                minio,
+                "",
+                env_from,
+                "AWS_ENDPOINT_URL: 'http://b'",
+                Some((Severity::Warning, "AWS_ENDPOINT_URL")),
+            ),
+            (secret, "", env_from, "AWS_USE_FIPS_ENDPOINT: 'true'", Some((Severity::Warning, "FIPS"))),
+        ] {
+            let workload = deployment("app: client", "sidecar.io/inject: 'true'");
+            let results = check_text(&format!(
+                "{}kind: ServiceAccount\nmetadata: {{name: default, annotations: {{{annotation}}}}}\n---\n\
+                 kind: ConfigMap\nmetadata: {{name: settings}}\ndata: {{{data}}}\n---\n{}",
+                s3_policy(&format!("s3: {{region: a, {s3}}}")),
+                workload.replace("{name: app}", &format!("{{name: app{container}}}")),
+            ))
+            .await;
+            let (severity, text) = results.iter().max_by_key(|(severity, _)| *severity).unwrap();
+            let (expected, part) = expected.unwrap_or((Severity::Ok, ""));
+            assert!(*severity == expected && text.contains(part), "{s3} {container} {data}: {results:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn reports_s3_edits_that_break_running_pods() {
+        let workload = deployment("app: client", "sidecar.io/inject: 'true'");
+        let before = s3_policy("s3: {region: a, anySessionActsAsPod: true}") + &workload;
+        for (after, expected) in
+            [("kv: {}", "stops serving"), ("s3: {region: a}", "loses anySessionActsAsPod")]
+        {
+            let files = [&before, &(s3_policy(after) + &workload)].map(|text| {
+                let mut file = tempfile::NamedTempFile::new().unwrap();
+                file.write_all(text.as_bytes()).unwrap();
+                file
+            });
+            let [previous, files] = files.each_ref().map(|file| [file.path().to_owned()]);
+            let check = FileCheck { files: &files, previous: &previous, allowed: &[] };
+            let (findings, _) = check.run(None, "shop").await.unwrap();
+            let is_reported = |found: &Finding| {
+                found.severity == Severity::Error
+                    && [expected, "first roll out"].iter().all(|part| found.text.contains(part))
+            };
+            assert!(findings.iter().any(is_reported), "{findings:?}");
         }
     }
 

@@ -10,7 +10,7 @@ use operator_diagnosis::{
 };
 use operator_injection::prediction::Effect;
 
-use super::mesh;
+use super::{mesh, s3_calls::check_idle_listeners};
 use crate::{
     cluster::{
         observation::{Observation, POLICIES, TIME_LIMIT},
@@ -51,7 +51,8 @@ pub(crate) async fn check_running(
     let is_sampled = |pod: &SurveyedPod| sample.contains(&(pod.namespace().to_owned(), pod.name.clone()));
     observation.query_sidecars(client, is_sampled, TIME_LIMIT).await;
     let unknown = predict_replacements(client, namespace, &mut observation.objects).await;
-    let problems = observation.diagnose();
+    let mut problems = observation.diagnose();
+    problems.extend(check_idle_listeners(client, &observation.survey).await);
 
     let mut findings = mesh::check_cluster(client, &observation.survey).await;
     findings.extend(unknown);

@@ -205,3 +205,17 @@ pub(crate) fn all_objects(documents: &[Document]) -> impl Iterator<Item = &Value
         paths.filter_map(|path| document.value.pointer(&path))
     })
 }
+
+/// Finds an object. One without a namespace is taken to be in `namespace`.
+pub(crate) fn find_object<'a>(
+    documents: &'a [Document],
+    kind: &str,
+    namespace: &str,
+    name: &str,
+) -> Option<&'a Value> {
+    all_objects(documents).find(|object| {
+        object["kind"] == kind
+            && object["metadata"]["name"] == name
+            && object["metadata"]["namespace"].as_str().is_none_or(|owner| owner == namespace)
+    })
+}

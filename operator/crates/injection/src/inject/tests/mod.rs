@@ -18,6 +18,7 @@ mod protection;
 mod proxy;
 mod requirements;
 mod s3;
+mod s3_cases;
 mod selection;
 
 use std::{collections::BTreeMap, sync::Arc};

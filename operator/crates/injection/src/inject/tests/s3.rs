@@ -12,25 +12,29 @@ use crate::{
     resolve::{ineffective::policy_warnings, resolve, validate::policy_errors},
 };
 
-const ENDPOINT: &str = "AWS_ENDPOINT_URL_S3";
-const URL: &str = "http://127.0.0.1:15469";
-const IRSA: [(&str, &str); 2] =
+pub(super) const ENDPOINT: &str = "AWS_ENDPOINT_URL_S3";
+pub(super) const URL: &str = "http://127.0.0.1:15469";
+pub(super) const IRSA: [(&str, &str); 2] =
     [("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/a"), ("AWS_WEB_IDENTITY_TOKEN_FILE", "/eks/token")];
-const POD_IDENTITY: [(&str, &str); 2] = [
+pub(super) const POD_IDENTITY: [(&str, &str); 2] = [
     ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://agent.invalid/v1/credentials"),
     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/eks/token"),
 ];
 
-fn s3_policy(mut s3: Value) -> [Arc<SidecarPolicy>; 1] {
+pub(super) fn s3_policy(mut s3: Value) -> [Arc<SidecarPolicy>; 1] {
     s3.as_object_mut().unwrap().entry("region").or_insert(json!("eu-central-1"));
     [policy("data", json!({"s3": s3}))]
 }
 
 fn secret_policy() -> [Arc<SidecarPolicy>; 1] {
-    s3_policy(json!({"credentialsSecret": {"name": "key"}}))
+    s3_policy(json!({"credentialsSecret": {"name": "key"}, "injectRegionAndKeys": true}))
 }
 
-fn to_env(variables: &[(&str, &str)]) -> Vec<Value> {
+fn any_session_policy() -> [Arc<SidecarPolicy>; 1] {
+    s3_policy(json!({"anySessionActsAsPod": true}))
+}
+
+pub(super) fn to_env(variables: &[(&str, &str)]) -> Vec<Value> {
     variables.iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
 }
 
@@ -38,18 +42,15 @@ fn aws_variables<'a>(pod: &'a Value, name: &str) -> BTreeMap<&'a str, &'a str> {
     let mut variables = BTreeMap::new();
     for variable in container(pod, name)["env"].as_array().into_iter().flatten() {
         if let Some(name) = variable["name"].as_str().filter(|name| name.starts_with("AWS_")) {
-            assert_eq!(
-                variables.insert(name, variable["value"].as_str().unwrap()),
-                None,
-                "{name} is set twice"
-            );
+            let earlier = variables.insert(name, variable["value"].as_str().unwrap());
+            assert!(earlier.is_none_or(|value| value == POD_IDENTITY[0].1), "{name} is set twice");
         }
     }
     variables
 }
 
 /// Imitates amazon-eks-pod-identity-webhook, which adds to each container what it lacks.
-fn run_eks_webhook(mut pod: Value, identity: [(&str, &str); 2]) -> Value {
+pub(super) fn run_eks_webhook(mut pod: Value, identity: [(&str, &str); 2]) -> Value {
     let region = [("AWS_DEFAULT_REGION", "eu-west-1"), ("AWS_REGION", "eu-west-1")];
     let mount = json!({"name": "eks", "mountPath": "/eks", "readOnly": true});
     let lists = pod["spec"].as_object_mut().unwrap().iter_mut();
@@ -68,7 +69,7 @@ fn run_eks_webhook(mut pod: Value, identity: [(&str, &str); 2]) -> Value {
 }
 
 /// Returns the pod for each order of the two webhooks, including their reinvocations.
-fn admit_in_any_order(
+pub(super) fn admit_in_any_order(
     pod: &Value,
     policies: &[Arc<SidecarPolicy>],
     identity: [(&str, &str); 2],
@@ -93,6 +94,7 @@ fn expands_to_valid_listener() {
             "/sites/0/backends/0/dns/host",
             json!("s3.cn-north-1.amazonaws.com.cn"),
         ),
+        (json!({"anySessionActsAsPod": true}), "/sites/0/awsSigv4/anySessionActsAsPod", json!(true)),
         (json!({"caSecret": {"name": "ca"}}), "/sites/0/tls/caSecret/name", json!("ca")),
         (json!({"endpoint": "http://minio.storage:9000/"}), "/sites/0/tls", Value::Null),
         (
@@ -137,8 +139,10 @@ fn warnings_name_fields_of_shorthand() {
 #[test]
 fn sidecar_gets_identity_in_any_order_of_webhooks() {
     for identity in [IRSA, POD_IDENTITY] {
-        for actual in admit_in_any_order(&pod(&[]), &s3_policy(json!({})), identity) {
+        for actual in admit_in_any_order(&pod(&[]), &any_session_policy(), identity) {
             let mut application = aws_variables(&actual, "app");
+            // Only the sidecar calls the agent.
+            application.extend(identity);
             assert_eq!(application.remove("AWS_ALLOW_HTTP"), Some("true"));
             assert_eq!((application.remove(ENDPOINT), application["AWS_REGION"]), (Some(URL), "eu-west-1"));
             assert_eq!(aws_variables(&actual, "sidecar"), application);
@@ -154,7 +158,7 @@ fn container_with_another_role_keeps_it() {
     let mut original = pod(&[]);
     original["spec"]["initContainers"] =
         json!([{"name": "restore", "env": to_env(&[("AWS_ROLE_ARN", "b"), IRSA[1]])}]);
-    for actual in admit_in_any_order(&original, &s3_policy(json!({})), IRSA) {
+    for actual in admit_in_any_order(&original, &any_session_policy(), IRSA) {
         assert_eq!(aws_variables(&actual, "sidecar")["AWS_ROLE_ARN"], IRSA[0].1);
         assert_eq!(aws_variables(&actual, "app")[ENDPOINT], URL);
         assert_eq!(aws_variables(&actual, "restore").get(ENDPOINT), None);
@@ -163,85 +167,46 @@ fn container_with_another_role_keeps_it() {
 }
 
 #[test]
-fn placeholder_keys_never_hide_role() {
-    let actual = inject_pod(&pod(&[]), &secret_policy(), NATIVE);
-    let variables = aws_variables(&actual, "app");
-    assert_eq!(
-        (variables["AWS_SECRET_ACCESS_KEY"], variables["AWS_REGION"]),
-        ("signed-by-sidecar", "eu-central-1")
-    );
-    assert_eq!(without_sidecar(&actual), pod(&[]));
+fn pod_key_never_hides_role() {
     let mut declining = pod(&[]);
     declining["spec"]["containers"][0]["env"] = to_env(&[("AWS_ACCESS_KEY_ID", "")]).into();
     let actual = inject_pod(&declining, &secret_policy(), NATIVE);
-    let variables = aws_variables(&actual, "app");
-    assert_eq!((variables[ENDPOINT], variables.get("AWS_SECRET_ACCESS_KEY")), (URL, None));
+    assert_eq!(aws_variables(&actual, "app").get("AWS_SECRET_ACCESS_KEY"), None);
     for actual in admit_in_any_order(&pod(&[]), &secret_policy(), IRSA) {
-        assert_eq!(aws_variables(&actual, "app").get("AWS_ACCESS_KEY_ID"), None);
+        let variables = aws_variables(&actual, "app");
+        assert!(!variables.contains_key("AWS_ACCESS_KEY_ID") && variables.contains_key("AWS_REGION"));
     }
 }
 
 #[test]
 fn works_with_aws_credentials() {
-    let policies = [policy("data", json!({"s3": {"region": "eu-central-1"}, "awsCredentials": {}}))];
+    let policies = [policy(
+        "data",
+        json!({"s3": {"region": "us-east-1"}, "awsCredentials": {"region": "eu-central-1"}}),
+    )];
     let actual = inject_pod(&pod(&[]), &policies, NATIVE);
     let mut application = aws_variables(&actual, "app");
     assert_eq!(application.remove("AWS_ALLOW_HTTP"), Some("true"));
     assert_eq!((application.remove(ENDPOINT), application["AWS_REGION"]), (Some(URL), "eu-central-1"));
+    application.retain(|name, _| !name.ends_with("_REGION"));
     assert_eq!(aws_variables(&actual, "sidecar"), application);
     assert_eq!(without_sidecar(&actual), pod(&[]));
 }
 
 #[test]
-fn container_that_could_break_is_left_alone_with_warning() {
-    let proxy = ("HTTP_PROXY", "http://proxy.invalid");
-    let env_from = json!([{"configMapRef": {"name": "settings"}}]);
-    for (mut app, warning) in [
-        (json!({"env": to_env(&[(ENDPOINT, "http://other.invalid")])}), Some("sets AWS_ENDPOINT_URL_S3")),
-        (
-            json!({"env": to_env(&[("AWS_ENDPOINT_URL", "http://other.invalid")])}),
-            Some("sets AWS_ENDPOINT_URL"),
-        ),
-        (json!({"env": to_env(&[("AWS_ACCESS_KEY_ID", "a")])}), Some("its own AWS_ACCESS_KEY_ID")),
-        (json!({"env": to_env(&[proxy, ("NO_PROXY", "localhost")])}), Some("add 127.0.0.1 to NO_PROXY")),
-        (json!({"env": to_env(&[proxy, ("NO_PROXY", "localhost, 127.0.0.1")])}), None),
-        (json!({"envFrom": env_from, "env": to_env(&[(ENDPOINT, URL)])}), None),
-        (json!({"envFrom": [{"prefix": "DB_", "secretRef": {"name": "db"}}]}), None),
-    ] {
-        app["name"] = json!("app");
-        let mut original = pod(&[]);
-        original["spec"]["containers"] = json!([app]);
-        let policies = s3_policy(json!({}));
-        let InjectDecision::Inject { warnings, .. } = decide(&original, &policies, NATIVE) else {
-            panic!("{app}")
-        };
-        let actual = inject_pod(&original, &policies, NATIVE);
-        let is_bypassed = container(&actual, "sidecar")["env"].to_string().contains("SIDECAR_S3_BYPASSED");
-        assert_eq!(is_bypassed, warning.is_some(), "{app}");
-        match warning {
-            Some(warning) => {
-                assert!(warnings[0].contains(warning) && *container(&actual, "app") == app, "{app}")
-            }
-            None => assert!(warnings.is_empty() && aws_variables(&actual, "app")[ENDPOINT] == URL, "{app}"),
-        }
-        assert_eq!(without_sidecar(&actual), original);
-    }
-}
-
-#[test]
-fn containers_share_listener_only_if_env_from_gives_them_same_keys() {
+fn containers_share_any_session_only_if_env_from_gives_them_same_role() {
     let with_secret = |name, secret| json!({"name": name, "envFrom": [{"secretRef": {"name": secret}}]});
     let mut original = pod(&[]);
     original["spec"]["containers"] = json!([with_secret("app", "a"), with_secret("same", "a"), with_secret("other", "b"), {"name": "plain"}]);
-    for actual in admit_in_any_order(&original, &s3_policy(json!({})), IRSA) {
+    for (policies, is_shared) in [(any_session_policy(), false), (s3_policy(json!({})), true)] {
+        let actual = inject_pod(&original, &policies, NATIVE);
         let env = |name| container(&actual, name)["env"].to_string();
         assert_eq!(
             ["app", "same", "other", "plain"].map(|name| env(name).contains(URL)),
-            [true, true, false, false]
+            [true, true, is_shared, false]
         );
-        assert!(env("sidecar").contains("SIDECAR_APP_app_0_AWS_ACCESS_KEY_ID"));
-        assert_eq!(aws_variables(&actual, "sidecar")["AWS_ROLE_ARN"], IRSA[0].1);
-        assert_eq!(without_sidecar(&actual), run_eks_webhook(original.clone(), IRSA));
+        assert!(env("sidecar").contains("SIDECAR_APP_same_0_AWS_ACCESS_KEY_ID"));
+        assert_eq!(without_sidecar(&actual), original);
     }
 }
 
@@ -256,26 +221,29 @@ fn sidecar_gets_variables_of_env_from_that_container_does_not_override() {
         "env": to_env(&[("NO_PROXY", "localhost")]),
         "volumeMounts": [{"name": "aws", "mountPath": "/aws"}, {"name": "vault", "mountPath": "/vault"}],
     }]);
-    for (policies, signs_as_container) in [(s3_policy(json!({})), true), (secret_policy(), false)] {
-        let actual = inject_pod(&original, &policies, NATIVE);
-        let sidecar = container(&actual, "sidecar");
-        for (key, expected) in [
-            ("HTTP_PROXY", true),
-            ("NO_PROXY", false),
-            ("AWS_PROFILE", signs_as_container),
-            ("AWS_ROLE_ARN", signs_as_container),
-        ] {
-            let entry = json!({
-                "name": format!("SIDECAR_APP_app_1_{key}"),
-                "valueFrom": {"configMapKeyRef": {"name": "settings", "key": key, "optional": true}},
-            });
-            assert_eq!(sidecar["env"].as_array().unwrap().contains(&entry), expected, "{key}");
-        }
-        let mounts = sidecar["volumeMounts"].to_string();
-        assert_eq!((mounts.contains("/aws"), mounts.contains("/vault")), (signs_as_container, false));
-        assert_eq!(inject_pod(&actual, &policies, NATIVE), actual);
-        assert_eq!(without_sidecar(&actual), original);
+    let actual = inject_pod(&original, &any_session_policy(), NATIVE);
+    let sidecar = container(&actual, "sidecar");
+    let variables = sidecar["env"].as_array().unwrap();
+    for key in ["HTTPS_PROXY", "NO_PROXY", "AWS_USE_FIPS_ENDPOINT", "AWS_PROFILE", "AWS_ROLE_ARN"] {
+        let entry = json!({
+            "name": format!("SIDECAR_APP_app_1_{key}"),
+            "valueFrom": {"configMapKeyRef": {"name": "settings", "key": key, "optional": true}},
+        });
+        assert_eq!(variables.contains(&entry), key != "NO_PROXY", "{key}");
     }
+    let own = to_env(&[
+        ("SIDECAR_APP_app_2_NO_PROXY", "localhost"),
+        ("SIDECAR_S3_TLS_HOST", "s3.eu-central-1.amazonaws.com"),
+    ]);
+    assert!(own.iter().all(|entry| variables.contains(entry)), "{variables:?}");
+    let mounts = sidecar["volumeMounts"].to_string();
+    assert!(mounts.contains("/aws") && !mounts.contains("/vault"));
+    assert_eq!(inject_pod(&actual, &any_session_policy(), NATIVE), actual);
+    assert_eq!(without_sidecar(&actual), original);
+
+    // The token shows that the role in `envFrom` is one for IRSA.
+    let actual = inject_pod(&original, &s3_policy(json!({})), NATIVE);
+    assert_eq!(container(&actual, "app"), container(&original, "app"));
 }
 
 #[test]
@@ -284,7 +252,7 @@ fn container_that_asks_for_https_trusts_sidecar() {
     let https = (ENDPOINT, "https://127.0.0.1:15469");
     let mut original = pod(&[]);
     original["spec"]["containers"] = json!([{"name": "go", "env": to_env(&[https])}, {"name": "python"}]);
-    for actual in admit_in_any_order(&original, &s3_policy(json!({})), IRSA) {
+    for actual in admit_in_any_order(&original, &any_session_policy(), IRSA) {
         let has_directory = |name, list| container(&actual, name)[list].to_string().contains(DIRECTORY);
         for list in ["env", "volumeMounts"] {
             assert_eq!(
@@ -323,7 +291,7 @@ fn init_container_gets_endpoint_only_after_sidecar() {
 
 #[test]
 fn added_policy_sets_endpoint_only_if_its_listener_is_added() {
-    let addition = policy("more", json!({"combine": true, "s3": {"region": "eu-central-1"}}));
+    let addition = policy("more", json!({"combine": true, "s3": secret_policy()[0].spec.s3}));
     for (name, expected) in [("web", true), ("s3", false)] {
         let main = policy(
             "data",
