@@ -32,6 +32,9 @@ impl SignedSites {
 
     /// Returns `None` if a site has no credentials.
     pub(super) async fn principal(&self, signers: &SiteSigners, caller: &Caller) -> Option<Principal> {
+        if let [name] = &self.names[..] {
+            return signers.for_site(name)?.principal(caller).await;
+        }
         let mut digest = Sha256::new();
         for name in &self.names {
             digest.update(signers.for_site(name)?.principal(caller).await?);

@@ -100,7 +100,7 @@ impl SiteSigners {
     /// listener's address, and becomes an ordinary request.
     pub(crate) async fn identify(&self, request: &mut RequestHead) -> Result<Caller, S3Refusal> {
         let Some(signer) = self.pod_signers().next() else { return Ok(Caller::Anonymous) };
-        let is_presigned = request.signature().is_presigned_url();
+        let is_presigned = request.is_presigned_url();
         let proof = match (request.fields.get_all("authorization").count(), is_presigned) {
             (0, false) => return Ok(Caller::Anonymous),
             (1, false) => self.verify(Claim::from_header(request), signer).await,

@@ -23,6 +23,7 @@ pub(super) struct Claim<'a> {
     request: &'a RequestHead,
     /// The access key and the scope, separated by a slash.
     credential: Cow<'a, str>,
+    access_key_len: usize,
     pub(super) token: Option<Cow<'a, str>>,
     time: Cow<'a, str>,
     /// Set for a presigned URL.
@@ -51,9 +52,11 @@ impl<'a> Claim<'a> {
             let date = Timestamp::try_from(httpdate::parse_http_date(header("date")?).ok()?).ok()?;
             Some(date.strftime(TIME_FORMAT).to_string().into())
         };
+        let credential = part("Credential=")?;
         Some(Self {
             request,
-            credential: part("Credential=")?.into(),
+            access_key_len: access_key_len(credential),
+            credential: credential.into(),
             token: header(TOKEN_HEADER).filter(|token| !token.is_empty()).map(Cow::from),
             time: header(DATE_HEADER).map(Cow::from).or_else(http_date).unwrap_or_default(),
             lifetime: None,
@@ -67,9 +70,11 @@ impl<'a> Claim<'a> {
     pub(super) fn from_query(request: &'a RequestHead) -> Option<Self> {
         let parameter = |name| query_parameter(request, name);
         parameter("X-Amz-Algorithm").filter(|algorithm| algorithm == ALGORITHM)?;
+        let credential = parameter("X-Amz-Credential")?;
         Some(Self {
             request,
-            credential: parameter("X-Amz-Credential")?,
+            access_key_len: access_key_len(&credential),
+            credential,
             token: parameter(TOKEN_HEADER).filter(|token| !token.is_empty()),
             time: parameter(DATE_HEADER).unwrap_or_default(),
             lifetime: Some(parameter("X-Amz-Expires").unwrap_or_default()),
@@ -80,12 +85,11 @@ impl<'a> Claim<'a> {
     }
 
     pub(super) fn access_key(&self) -> &str {
-        // MinIO allows slashes in a key, so the scope is counted from the end.
-        self.credential.rsplitn(5, '/').last().unwrap_or_default()
+        &self.credential[..self.access_key_len]
     }
 
     fn scope(&self) -> &str {
-        self.credential.get(self.access_key().len() + 1..).unwrap_or_default()
+        self.credential.get(self.access_key_len + 1..).unwrap_or_default()
     }
 
     /// Makes the checks that need no secret. The time may agree with any of the `clocks`, which are in Unix time.
@@ -148,6 +152,7 @@ impl<'a> Claim<'a> {
             }
         }
         let payload_hash = &*self.payload_hash;
+        let signature: [u8; 32] = hex::FromHex::from_hex(&*self.signature).ok()?;
         let key = keys.get(credentials, self.scope());
         let mut dialects = [PathStyle::S3, PathStyle::Verbatim]
             .into_iter()
@@ -162,7 +167,7 @@ impl<'a> Claim<'a> {
                 path_style,
                 spaces,
             };
-            key.sign(&self.time, &canonical).as_bytes().ct_eq(self.signature.as_bytes()).into()
+            key.sign(&self.time, &canonical).as_ref().ct_eq(&signature).into()
         })?;
         let is_chunked = SIGNED_CHUNKS.contains(&payload_hash);
         let is_hash_in_url = self.lifetime.is_some() && payload_hash != UNSIGNED_PAYLOAD;
@@ -180,6 +185,11 @@ impl<'a> Claim<'a> {
             .split(|byte| *byte == b';')
             .any(|signed| signed.eq_ignore_ascii_case(name))
     }
+}
+
+/// MinIO allows slashes in a key, so the four parts of the scope are counted from the end.
+fn access_key_len(credential: &str) -> usize {
+    credential.rmatch_indices('/').nth(3).map_or(credential.len(), |(at, _)| at)
 }
 
 pub(super) fn query_parameter<'a>(request: &'a RequestHead, name: &str) -> Option<Cow<'a, str>> {

@@ -84,7 +84,7 @@ impl FillKey {
     /// Returns `true` if the key can replace the request's signature now.
     pub(crate) fn can_sign(&self, request: &RequestHead) -> bool {
         request.fields.get("authorization").is_some_and(|value| value.starts_with(b"AWS4-"))
-            && !request.signature().is_presigned_url()
+            && !request.is_presigned_url()
             && self.signers.fill.as_ref().is_some_and(|signer| signer.credentials.current().is_some())
             && self.suspended_at.get(&hash_bucket(request)).is_none_or(|since| since.elapsed() >= SUSPENSION)
     }

@@ -421,7 +421,7 @@ impl Sigv4Signer {
         };
         let scope = [&time[..8], region, &self.settings.service, "aws4_request"].join("/");
         let key = self.keys.get(credentials, &scope);
-        let signature = key.sign(&time, &canonical);
+        let signature = hex::encode(key.sign(&time, &canonical));
         lines.extend([
             "authorization: ",
             ALGORITHM,

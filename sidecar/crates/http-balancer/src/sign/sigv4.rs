@@ -92,10 +92,12 @@ impl SigningKeys {
 }
 
 impl SigningKey {
-    /// Returns the signature in hex. `time` has the [`TIME_FORMAT`].
-    pub(super) fn sign(&self, time: &str, request: &CanonicalRequest<'_>) -> String {
-        let text = [ALGORITHM, time, &self.scope, &sha256_hex(&request.to_bytes())].join("\n");
-        hex::encode(hmac::sign(&self.key, text.as_bytes()))
+    /// `time` has the [`TIME_FORMAT`].
+    pub(super) fn sign(&self, time: &str, request: &CanonicalRequest<'_>) -> hmac::Tag {
+        hmac::sign(
+            &self.key,
+            [ALGORITHM, time, &self.scope, &sha256_hex(&request.to_bytes())].join("\n").as_bytes(),
+        )
     }
 
     /// Returns the signatures that the chunks of a request with this `signature` must have.

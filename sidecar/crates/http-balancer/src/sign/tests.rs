@@ -1,4 +1,3 @@
-
 use crds::config::AwsKeyFiles;
 use proptest::prelude::*;
 

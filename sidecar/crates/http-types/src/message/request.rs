@@ -650,6 +650,11 @@ impl RequestHead {
         }
     }
 
+    /// Like [`SignatureCoverage::is_presigned_url`], but cheaper for a request without a query.
+    pub fn is_presigned_url(&self) -> bool {
+        memchr(b'?', self.path()).is_some() && self.signature().is_presigned_url()
+    }
+
     /// Returns the parts of this request that the client's signature covers.
     pub fn signature(&self) -> SignatureCoverage<'_> {
         let path = self.path();

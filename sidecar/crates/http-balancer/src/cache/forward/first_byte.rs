@@ -27,7 +27,7 @@ impl CacheForwarder<'_> {
         let is_signed_here = self.cache.signed_sites.is_some()
             && request.is_signed_by_sidecar()
             && request.edits.signature_lines.is_none()
-            && !request.request.signature().is_presigned_url();
+            && !request.request.is_presigned_url();
         if !is_signed_here {
             return self.resume_plan(cached).filter(|resume| !resume.is_range_signed);
         }

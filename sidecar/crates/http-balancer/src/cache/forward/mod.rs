@@ -210,7 +210,7 @@ impl<'a> CacheForwarder<'a> {
             && self.upstream_request.is_signed_by_sidecar()
             && !self.is_public
             && (self.grant_lifetime.is_some() || sites.as_pod && self.group.is_some())
-            && !self.request().signature().is_presigned_url()
+            && !self.request().is_presigned_url()
         {
             self.principal = self
                 .client

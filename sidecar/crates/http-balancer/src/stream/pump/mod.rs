@@ -27,7 +27,11 @@ use sidecar_net::{
 };
 
 pub(super) use self::replay::MAX_REPLAY_BYTES;
-pub(crate) use self::{chunk_signer::{ChunkSigner, EMPTY_SHA256, SignatureChain}, error::PumpError, tap::BodyTap};
+pub(crate) use self::{
+    chunk_signer::{ChunkSigner, EMPTY_SHA256, SignatureChain},
+    error::PumpError,
+    tap::BodyTap,
+};
 use self::{replay::ReplayBuffer, tee::TeeTap};
 use super::buffered_stream::BufferedStream;
 

@@ -42,7 +42,7 @@ impl Forwarder<'_> {
         self.upload.set_chunk_signer(None, time_limit).await?;
         let Some(signer) = signers.for_site(&pool.backend.site) else { return Ok(Ok(())) };
         let must_sign = edits.signature_lines.is_some() || signer.signs_for(caller);
-        if must_sign && request.signature().is_presigned_url() {
+        if must_sign && request.is_presigned_url() {
             return Ok(Ok(()));
         }
         let locate =

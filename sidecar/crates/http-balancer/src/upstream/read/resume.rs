@@ -86,7 +86,7 @@ impl ResumePlan {
             && request.is_signed_by_sidecar()
             && !self.is_opaque()
             && request.request.signature().is_in_authorization()
-            && !request.request.signature().is_presigned_url()
+            && !request.request.is_presigned_url()
             && !has_part_number(request.request)
             && upstream
                 .backends()
