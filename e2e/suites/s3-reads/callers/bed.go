@@ -84,10 +84,9 @@ func (b *Bed) site(sidecar *testbed.Sidecar, name string, cache testbed.Fields) 
 // FetchFirstSessions must precede the first case, which must follow at once.
 func (b *Bed) FetchFirstSessions() error {
 	for _, p := range b.pods {
-		if err := p.remember(FirstSession); err != nil {
+		if err := errors.Join(p.remember(FirstSession), p.issuer.prepareLongSession()); err != nil {
 			return err
 		}
-		p.issuer.hasFirstSession.Store(true)
 	}
 	return nil
 }
@@ -96,10 +95,11 @@ func (b *Bed) FetchFirstSessions() error {
 func (b *Bed) Restart() error {
 	for _, p := range b.pods {
 		p.awaitExpiry()
-		p.hasReported = false
-		if err := p.remember(SessionBeforeRestart); err != nil {
+		if err := errors.Join(p.remember(SessionBeforeRestart), p.issuer.prepareLongSession()); err != nil {
 			return err
 		}
+		p.hasReported = false
+		p.longSession.Store(nil)
 	}
 	return b.fleet.Restart()
 }

@@ -6,7 +6,8 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"sync/atomic"
+	"slices"
+	"sync"
 	"time"
 
 	"sidecar.io/e2e/suites/s3-reads/stores"
@@ -26,8 +27,11 @@ type issuer struct {
 	*httptest.Server
 	store *stores.Store
 	token string
-	// hasFirstSession is set once the pod's application has one.
-	hasFirstSession atomic.Bool
+
+	mutex sync.Mutex
+	// prepared is zero until the pod's application has its first session, and shortEnds has the ends of those before.
+	prepared  stores.Identity
+	shortEnds []time.Time
 }
 
 // containerCredentials is the response of the agent and of the sidecar.
@@ -55,11 +59,7 @@ func (i *issuer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "wrong token", http.StatusForbidden)
 		return
 	}
-	lifetime := firstLifetime
-	if i.hasFirstSession.Load() {
-		lifetime = longLifetime
-	}
-	switch s, err := i.store.NewSession(stores.PodRole, lifetime); {
+	switch s, err := i.issue(); {
 	case err != nil:
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	case r.Method == http.MethodGet:
@@ -69,4 +69,29 @@ func (i *issuer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			"<SessionToken>%s</SessionToken><Expiration>%s</Expiration></Credentials>",
 			s.ID, s.Secret, s.Token, s.Expires.UTC().Format(time.RFC3339)))
 	}
+}
+
+func (i *issuer) issue() (stores.Identity, error) {
+	i.mutex.Lock()
+	defer i.mutex.Unlock()
+	if i.prepared.ID != "" {
+		return i.prepared, nil
+	}
+	session, err := i.store.NewSession(stores.PodRole, firstLifetime)
+	i.shortEnds = append(i.shortEnds, session.Expires)
+	return session, err
+}
+
+// prepareLongSession gets the session for all later calls, so that a busy store cannot delay a renewal.
+func (i *issuer) prepareLongSession() (err error) {
+	i.mutex.Lock()
+	defer i.mutex.Unlock()
+	i.prepared, err = i.store.NewSession(stores.PodRole, longLifetime)
+	return err
+}
+
+func (i *issuer) hasSessionEndingBetween(from, to time.Time) bool {
+	i.mutex.Lock()
+	defer i.mutex.Unlock()
+	return slices.ContainsFunc(i.shortEnds, func(end time.Time) bool { return end.After(from) && end.Before(to) })
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"sidecar.io/e2e/suites/s3-reads/sigv4"
@@ -45,6 +46,8 @@ type pod struct {
 	tokenFile string
 	// identities has the callers that differ between pods. It lacks Pod if the sidecar serves sessions.
 	identities map[Caller]stores.Identity
+	// longSession is set once the sidecar has served one, which an SDK would keep too.
+	longSession atomic.Pointer[stores.Identity]
 
 	statusMutex sync.Mutex
 	// hasReported says that the status has shown a refusal since the sidecar started.
@@ -88,6 +91,17 @@ func (p *pod) current() (stores.Identity, error) {
 	if !p.servesSessions() {
 		return p.identities[Pod], nil
 	}
+	if session := p.longSession.Load(); session != nil {
+		return *session, nil
+	}
+	session, err := p.fetchSession()
+	if time.Until(session.Expires) > firstLifetime {
+		p.longSession.Store(&session)
+	}
+	return session, err
+}
+
+func (p *pod) fetchSession() (stores.Identity, error) {
 	token, err := os.ReadFile(p.tokenFile)
 	if err != nil {
 		return stores.Identity{}, err
