@@ -53,8 +53,9 @@ pub(super) async fn add_account_role(
             let message =
                 format!("spec.s3 cannot serve its calls, because ServiceAccount {name} shows no AWS role");
             return Some(Finding::new(effect, message).with_fix(format!(
-                "annotate it with eks.amazonaws.com/role-arn, or with {POD_IDENTITY}: \"true\" if it has an EKS Pod \
-                 Identity association, or set awsCredentials or s3.credentialsSecret"
+                "annotate it with eks.amazonaws.com/role-arn and set s3.anySessionActsAsPod, or with {POD_IDENTITY}: \
+                 \"true\" if it has an EKS Pod Identity association, or give the containers keys, or set \
+                 awsCredentials or s3.credentialsSecret"
             )));
         }
         Err(cause) => {

@@ -175,7 +175,7 @@ impl<'a> FinishedCall<'a> {
                 return Some(Cause::new(
                     Code::SignatureRejected,
                     "the backend answers the requests that the sidecar signs with status 403",
-                    "check the credentials and the region in awsSigv4, and the permissions of that identity",
+                    "check the credentials and the region in s3 or awsSigv4, and the permissions of that identity",
                 ));
             }
             401 | 403 => "check the clients' credentials and permissions",

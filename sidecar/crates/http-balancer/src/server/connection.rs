@@ -12,7 +12,7 @@ use crds::config::BackendDownResponse;
 use http2::PREFACE;
 use sidecar_http_types::{
     message::{BadRequest, MAX_HEAD_BYTES, Method, RequestHead, Version},
-    reply::{self, LocalReply, Rejection},
+    reply::{self, LocalReply, Rejection, XML_CONTENT_TYPE, s3_error_document},
 };
 use sidecar_net::{ConnectionPermit, buffer::SMALL_BUFFER_SIZE, pipe};
 use tokio::{
@@ -21,7 +21,9 @@ use tokio::{
 };
 
 use super::{causes, worker::HttpWorker};
-use crate::{downstream::Downstream, metrics::ProtectiveLimit, upstream::PinnedConnection};
+use crate::{
+    downstream::Downstream, metrics::ProtectiveLimit, sign::SiteSigners, upstream::PinnedConnection,
+};
 
 /// Time allowed for a request head to arrive, counted from its first byte.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -234,6 +236,13 @@ impl ServerConnection {
             && worker.settings().backend_down_response == BackendDownResponse::BackendDown;
         let mut response = rejection
             .to_reply(use_s3_error.then(|| request.path().split(|byte| *byte == b'?').next()).flatten());
+        if rejection.is_backend_failure()
+            && !use_s3_error
+            && worker.filters().signers().is_some_and(SiteSigners::distinguishes_callers)
+        {
+            response.content_type = XML_CONTENT_TYPE;
+            response.body = s3_error_document("ServiceUnavailable", &response.body);
+        }
         worker.counters.record_rejection(rejection.cause(), response.status);
         self.downstream.context.record_failure(rejection.cause().name());
         if let Some(cause) = causes::for_rejection(rejection) {

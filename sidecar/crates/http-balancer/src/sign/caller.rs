@@ -126,6 +126,7 @@ impl SiteSigners {
         claim: Option<Claim<'_>>,
         signer: &Sigv4Signer,
     ) -> Result<Option<Proof>, S3Refusal> {
+        let claim = claim.filter(|claim| !claim.names_other_service(&signer.settings.service));
         let Some(claim) = claim else { return Ok(None) };
         let candidates = self.find_held(claim.access_key(), claim.token.as_deref()).await;
         let acts_as_pod = claim.token.is_some()

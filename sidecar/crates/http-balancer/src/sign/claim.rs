@@ -8,8 +8,8 @@ use sidecar_http_types::{message::RequestHead, reply::S3Refusal};
 use subtle::ConstantTimeEq;
 
 use super::sigv4::{
-    ALGORITHM, CanonicalRequest, DATE_HEADER, PAYLOAD_HEADER, PathStyle, SIGNATURE_PARAMETER, SIGNED_CHUNKS,
-    SigningKeys, Spaces, TIME_FORMAT, TOKEN_HEADER, UNSIGNED_PAYLOAD, is_amz_header, split_target,
+    ALGORITHM, CanonicalRequest, DATE_HEADER, Dialect, PAYLOAD_HEADER, PathStyle, SIGNATURE_PARAMETER,
+    SIGNED_CHUNKS, SigningKeys, TIME_FORMAT, TOKEN_HEADER, UNSIGNED_PAYLOAD, is_amz_header, split_target,
 };
 use crate::stream::{EMPTY_SHA256, SignatureChain};
 
@@ -36,7 +36,7 @@ pub(super) struct Claim<'a> {
 /// The facts about a verified signature that the next one must preserve.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SignatureDetails {
-    pub(super) spaces: Option<Spaces>,
+    pub(super) dialect: Option<Dialect>,
     /// Set if the body has signed chunks.
     pub(super) chunks: Option<SignatureChain>,
     /// The hash in a presigned URL that is valid for only one body.
@@ -86,6 +86,11 @@ impl<'a> Claim<'a> {
 
     pub(super) fn access_key(&self) -> &str {
         &self.credential[..self.access_key_len]
+    }
+
+    /// Returns `true` for a call to another service at the same address, such as MinIO's STS.
+    pub(super) fn names_other_service(&self, service: &str) -> bool {
+        self.scope().split('/').nth(2).is_some_and(|named| named != service)
     }
 
     fn scope(&self) -> &str {
@@ -156,8 +161,8 @@ impl<'a> Claim<'a> {
         let key = keys.get(credentials, self.scope());
         let mut dialects = [PathStyle::S3, PathStyle::Verbatim]
             .into_iter()
-            .flat_map(|path_style| [(path_style, Spaces::Ascii), (path_style, Spaces::Unicode)]);
-        let (_, spaces) = dialects.find(|&(path_style, spaces)| {
+            .flat_map(|path_style| [(path_style, Dialect::Aws), (path_style, Dialect::Minio)]);
+        let (_, dialect) = dialects.find(|&(path_style, dialect)| {
             let canonical = CanonicalRequest {
                 method: request.method(),
                 target: request.path(),
@@ -165,7 +170,7 @@ impl<'a> Claim<'a> {
                 header_names: &self.header_names,
                 payload_hash,
                 path_style,
-                spaces,
+                dialect,
             };
             key.sign(&self.time, &canonical).as_ref().ct_eq(&signature).into()
         })?;
@@ -173,7 +178,7 @@ impl<'a> Claim<'a> {
         let is_hash_in_url = self.lifetime.is_some() && payload_hash != UNSIGNED_PAYLOAD;
         Some(SignatureDetails {
             // A presigned URL may leave a header unsigned that the sidecar signs.
-            spaces: (self.lifetime.is_none() || spaces == Spaces::Unicode).then_some(spaces),
+            dialect: (self.lifetime.is_none() || dialect == Dialect::Minio).then_some(dialect),
             chunks: is_chunked.then(|| key.chain(&self.time, self.signature.to_string())),
             payload_hash: is_hash_in_url.then(|| payload_hash.to_owned()),
         })

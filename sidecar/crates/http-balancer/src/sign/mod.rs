@@ -45,8 +45,8 @@ use self::{
     foreign::ForeignCallers,
     regions::BucketRegions,
     sigv4::{
-        ALGORITHM, CanonicalRequest, DATE_HEADER, PAYLOAD_HEADER, PathStyle, SIGNED_CHUNKS, SigningKeys,
-        Spaces, TIME_FORMAT, TOKEN_HEADER, UNSIGNED_PAYLOAD, collapse_spaces, is_amz_header,
+        ALGORITHM, CanonicalRequest, DATE_HEADER, Dialect, PAYLOAD_HEADER, PathStyle, SIGNED_CHUNKS,
+        SigningKeys, TIME_FORMAT, TOKEN_HEADER, UNSIGNED_PAYLOAD, is_amz_header,
     },
 };
 pub(super) use self::{
@@ -111,8 +111,8 @@ pub(super) struct Sigv4Signer {
     /// How far the service's clock is ahead of ours. Negative if it is behind.
     clock_skew_secs: AtomicI64,
     keys: SigningKeys,
-    /// Whether the service is thought to count [`Spaces::Unicode`] as spaces.
-    has_unicode_spaces: AtomicBool,
+    /// Whether the service is thought to use [`Dialect::Minio`].
+    is_like_minio: AtomicBool,
     pub(super) foreign_callers: ForeignCallers,
 }
 
@@ -121,12 +121,12 @@ pub(super) struct Sigv4Signer {
 pub(super) struct Signature {
     pub(super) lines: Vec<u8>,
     pub(super) chunks: Option<ChunkSigner>,
-    pub(super) guess: Option<SpacesGuess>,
+    pub(super) guess: Option<DialectGuess>,
 }
 
-/// Marks a signature over a header with Unicode spaces, which only some services count as spaces.
+/// Marks a signature that is valid in only one dialect, which may not be the service's.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SpacesGuess(Spaces);
+pub(super) struct DialectGuess(Dialect);
 
 /// How the request body is represented in the signature.
 #[derive(Debug, PartialEq, Eq)]
@@ -284,7 +284,7 @@ impl Sigv4Signer {
             services: services.clone(),
             clock_skew_secs: AtomicI64::new(0),
             keys: SigningKeys::default(),
-            has_unicode_spaces: AtomicBool::new(false),
+            is_like_minio: AtomicBool::new(false),
             foreign_callers: ForeignCallers::new(),
         })
     }
@@ -329,7 +329,7 @@ impl Sigv4Signer {
         let remedy = if self.credentials.has_identity() {
             "check the role and its trust policy, and that the pod can reach STS or the Pod Identity agent"
         } else {
-            "give its ServiceAccount a role with IRSA or EKS Pod Identity and recreate the pod, or set \
+            "give the pod keys or a role and recreate it (IRSA needs s3.anySessionActsAsPod), or set \
              awsCredentials or s3.credentialsSecret in the policy"
         };
         Problem::new(format!("the sidecar cannot sign requests: {reason}"), remedy)
@@ -408,8 +408,8 @@ impl Sigv4Signer {
         let mut names: Vec<&str> = headers.iter().map(|(name, _)| &**name).collect();
         names.dedup();
         let details = caller.proof().map(|proof| &proof.details);
-        let guessed = if self.has_unicode_spaces.load(Relaxed) { Spaces::Unicode } else { Spaces::Ascii };
-        let known = details.and_then(|details| details.spaces);
+        let guessed = if self.is_like_minio.load(Relaxed) { Dialect::Minio } else { Dialect::Aws };
+        let known = details.and_then(|details| details.dialect);
         let canonical = CanonicalRequest {
             method: request.method(),
             target: edits.path.unwrap_or_else(|| request.path()),
@@ -417,7 +417,7 @@ impl Sigv4Signer {
             header_names: &names.join(";"),
             payload_hash: route_payload.unwrap_or(payload_hash),
             path_style: if self.settings.is_s3() { PathStyle::S3 } else { PathStyle::Normalized },
-            spaces: known.unwrap_or(guessed),
+            dialect: known.unwrap_or(guessed),
         };
         let scope = [&time[..8], region, &self.settings.service, "aws4_request"].join("/");
         let key = self.keys.get(credentials, &scope);
@@ -434,21 +434,22 @@ impl Sigv4Signer {
         let chunks = SIGNED_CHUNKS.contains(&canonical.payload_hash).then(|| {
             ChunkSigner::new(key.chain(&time, signature), details.and_then(|details| details.chunks.clone()))
         });
-        let is_ambiguous = |value: &[u8]| {
-            !value.is_ascii()
-                && collapse_spaces(value, Spaces::Ascii) != collapse_spaces(value, Spaces::Unicode)
-        };
-        let is_guess = known.is_none() && headers.iter().any(|(_, value)| is_ambiguous(value));
-        Signature { lines: lines.into_bytes(), chunks, guess: is_guess.then_some(SpacesGuess(guessed)) }
+        let is_guess = known.is_none() && self.settings.is_s3() && canonical.depends_on_dialect();
+        Signature { lines: lines.into_bytes(), chunks, guess: is_guess.then_some(DialectGuess(guessed)) }
     }
 
-    /// Tries the other kind of spaces from now on, because the service has rejected a signature with this guess.
-    pub(super) fn reject_guess(&self, SpacesGuess(spaces): SpacesGuess) {
-        self.has_unicode_spaces.store(spaces == Spaces::Ascii, Relaxed);
+    /// Tries the other dialect from now on, because the service has rejected a signature with this guess.
+    pub(super) fn reject_guess(&self, DialectGuess(dialect): DialectGuess) {
+        self.is_like_minio.store(dialect == Dialect::Aws, Relaxed);
     }
 
-    /// Updates the clock skew from the `Date` header of a response that rejected a request.
-    pub(super) fn update_clock_skew(&self, response: &ResponseHead) {
+    /// Looks for the usual causes of a 403: keys that have been replaced, and a wrong clock.
+    pub(super) fn record_denial(&self, response: &ResponseHead) {
+        self.credentials.reload_keys();
+        self.update_clock_skew(response);
+    }
+
+    fn update_clock_skew(&self, response: &ResponseHead) {
         let date = response.fields.get("date").and_then(|date| str::from_utf8(date).ok());
         let Some(date) = date.and_then(|date| httpdate::parse_http_date(date).ok()) else { return };
         let skew = match date.duration_since(SystemTime::now()) {

@@ -39,12 +39,12 @@ pub(super) enum PathStyle {
     Normalized,
 }
 
-/// The characters that count as spaces in a header's value.
+/// The points in which implementations of the algorithm differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Spaces {
-    Ascii,
-    /// As in MinIO and its clients.
-    Unicode,
+pub(super) enum Dialect {
+    Aws,
+    /// MinIO and its clients collapse Unicode spaces too, and keep the order of a repeated parameter's values.
+    Minio,
 }
 
 /// The parts of a request that a signature covers.
@@ -57,7 +57,7 @@ pub(super) struct CanonicalRequest<'a> {
     pub(super) header_names: &'a str,
     pub(super) payload_hash: &'a str,
     pub(super) path_style: PathStyle,
-    pub(super) spaces: Spaces,
+    pub(super) dialect: Dialect,
 }
 
 /// The key for one day, region and service.
@@ -108,12 +108,24 @@ impl SigningKey {
 }
 
 impl CanonicalRequest<'_> {
+    pub(super) fn depends_on_dialect(&self) -> bool {
+        let (_, query) = split_target(self.target);
+        let is_ambiguous = |value: &[u8]| {
+            !value.is_ascii()
+                && collapse_spaces(value, Dialect::Aws) != collapse_spaces(value, Dialect::Minio)
+        };
+        self.headers.iter().any(|(_, value)| is_ambiguous(value))
+            || canonical_query(query, Dialect::Aws) != canonical_query(query, Dialect::Minio)
+    }
+
     fn to_bytes(&self) -> Vec<u8> {
         let (path, query) = split_target(self.target);
         let mut text = Vec::with_capacity(2048);
-        for line in
-            [self.method, canonical_path(path, self.path_style).as_bytes(), canonical_query(query).as_bytes()]
-        {
+        for line in [
+            self.method,
+            canonical_path(path, self.path_style).as_bytes(),
+            canonical_query(query, self.dialect).as_bytes(),
+        ] {
             text.extend_from_slice(line);
             text.push(b'\n');
         }
@@ -121,7 +133,7 @@ impl CanonicalRequest<'_> {
             text.extend_from_slice(fields[0].0.as_bytes());
             for (index, (_, value)) in fields.iter().enumerate() {
                 text.push(if index == 0 { b':' } else { b',' });
-                text.extend_from_slice(&collapse_spaces(value, self.spaces));
+                text.extend_from_slice(&collapse_spaces(value, self.dialect));
             }
             text.push(b'\n');
         }
@@ -148,8 +160,8 @@ pub(super) fn split_target(target: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// Trims a header's value, and turns each run of spaces into one.
-pub(super) fn collapse_spaces(value: &[u8], spaces: Spaces) -> Cow<'_, [u8]> {
-    if spaces == Spaces::Unicode
+fn collapse_spaces(value: &[u8], dialect: Dialect) -> Cow<'_, [u8]> {
+    if dialect == Dialect::Minio
         && let Ok(text) = str::from_utf8(value)
     {
         return text.split_whitespace().collect::<Vec<_>>().join(" ").into_bytes().into();
@@ -193,7 +205,7 @@ fn normalize_path(path: &[u8]) -> Vec<u8> {
 }
 
 /// Works on bytes, because decoding to text would give different queries the same signature.
-fn canonical_query(query: &[u8]) -> String {
+fn canonical_query(query: &[u8], dialect: Dialect) -> String {
     let encode = |text: &[u8]| {
         let spaced: Vec<u8> = text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
         percent_encode(&Cow::from(percent_decode(&spaced)), QUERY_ENCODE_SET).collect::<String>()
@@ -204,7 +216,10 @@ fn canonical_query(query: &[u8]) -> String {
         parameters.push([parts.next(), parts.next()].map(|part| encode(part.unwrap_or_default())));
     }
     parameters.retain(|[name, _]| name != SIGNATURE_PARAMETER);
-    parameters.sort_unstable();
+    match dialect {
+        Dialect::Aws => parameters.sort_unstable(),
+        Dialect::Minio => parameters.sort_by(|[one, _], [other, _]| one.cmp(other)),
+    }
     parameters.iter().map(|parameter| parameter.join("=")).collect::<Vec<_>>().join("&")
 }
 
@@ -246,7 +261,7 @@ mod tests {
             ("uploads&&a-b=1&a=/=", "a=%2F%3D&a-b=1&uploads="),
             ("a=%ff&X-Amz-Signature=1&a=%fe", "a=%FE&a=%FF"),
         ] {
-            assert_eq!(canonical_query(sent.as_bytes()), signed, "{sent}");
+            assert_eq!(canonical_query(sent.as_bytes(), Dialect::Aws), signed, "{sent}");
         }
     }
 }

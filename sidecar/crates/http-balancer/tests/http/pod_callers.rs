@@ -184,6 +184,9 @@ async fn other_credentials_keep_their_signature_only_where_the_host_does_not_mat
     let requests = any_host.origin.requests();
     assert_eq!(requests.iter().filter(|request| request.start_line.starts_with("HEAD /lake ")).count(), 2);
     assert_eq!(requests.last().unwrap().header("host"), Some("localhost"));
+    let for_sts = pod_client().head("POST", "/", "").replace("/s3/", "/sts/");
+    assert_eq!(send(&any_host.sidecar, &for_sts, "").await.status(), 200);
+    assert!(for_sts.contains(any_host.origin.requests().pop().unwrap().header("authorization").unwrap()));
 
     // A gateway sends unknown hosts to a web site, which would swallow the upload.
     let by_host = |request: &HttpMessage| {
@@ -218,15 +221,18 @@ async fn key_of_another_store_gets_an_error_that_names_the_fix() {
         assert!(response.status() == status && text.contains(kept), "{text}");
         assert_eq!(text.contains("aws_endpoint_url_s3"), names_fix, "{text}");
     }
+    let form = send(&endpoint.sidecar, &bare("POST", "/lake/key"), "signed form").await;
+    assert!(form.text().contains("own endpoint"), "{form:?}");
 }
 
-/// Returns the signature that a PUT of `/lake/a` has if these bytes count as one space in `x-amz-meta-name`.
+/// Returns the signature that a PUT has in the dialect that counts these bytes as one space.
 fn name_signature(headers: &[(&str, &str)], scope: &str, space: &str) -> String {
     let time = headers.iter().find(|(name, _)| *name == "x-amz-date").unwrap().1;
     let lines: String =
         headers.iter().map(|(name, value)| format!("{name}:{}\n", value.replace(space, " "))).collect();
     let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
-    let request = Sha256::digest(format!("PUT\n/lake/a\n\n{lines}\n{names}\nUNSIGNED-PAYLOAD"));
+    let query = if space == " " { "e=a&e=b" } else { "e=b&e=a" };
+    let request = Sha256::digest(format!("PUT\n/lake/a\n{query}\n{lines}\n{names}\nUNSIGNED-PAYLOAD"));
     let signed_at = Offset::UTC.to_timestamp(DateTime::strptime("%Y%m%dT%H%M%SZ", time).unwrap()).unwrap();
     let key = generate_signing_key(KEY, signed_at.into(), "eu-west-1", "s3");
     calculate_signature(
@@ -248,7 +254,7 @@ fn verify_name(request: &HttpMessage, space: &str) -> (u16, &'static str) {
 }
 
 #[tokio::test]
-async fn unicode_spaces_are_signed_as_the_store_expects() {
+async fn unicode_spaces_and_repeated_parameters_are_signed_as_the_store_expects() {
     let name = "10.15\u{202f}AM.png";
     let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
     let scope = format!("{}/eu-west-1/s3/aws4_request", &time[..8]);
@@ -259,7 +265,7 @@ async fn unicode_spaces_are_signed_as_the_store_expects() {
         ("x-amz-meta-name", name),
     ];
     let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-    let unsigned = format!("PUT /lake/a HTTP/1.1\r\n{lines}");
+    let unsigned = format!("PUT /lake/a?e=b&e=a HTTP/1.1\r\n{lines}");
     let like_minio: fn(&HttpMessage) -> _ = |request| verify_name(request, "\u{202f}");
     for (space, respond) in [("\u{202f}", like_minio), (" ", |request| verify_name(request, " "))] {
         let head = format!(

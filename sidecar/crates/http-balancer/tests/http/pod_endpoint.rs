@@ -229,7 +229,8 @@ async fn unreachable_region_fails_only_its_own_buckets() {
     let origin = start_regions().await;
     let (sidecar, _files) = start_plain(&origin).await;
     for _ in 0..10 {
-        assert_eq!(get(&sidecar, "/ap-south-1/a").await.status(), 502);
+        let response = get(&sidecar, "/ap-south-1/a").await;
+        assert!(response.status() == 502 && response.text().starts_with("<Error><Code>ServiceUnavailable<"));
     }
     assert_eq!(get(&sidecar, "/eu-west-1/a").await.status(), 200);
 }

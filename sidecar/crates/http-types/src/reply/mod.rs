@@ -16,7 +16,7 @@ use super::message::{GrpcStatus, Trailers};
 
 pub const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 pub const HTML_CONTENT_TYPE: &str = "text/html; charset=utf-8";
-const XML_CONTENT_TYPE: &str = "application/xml";
+pub const XML_CONTENT_TYPE: &str = "application/xml";
 
 /// `Retry-After` value of a `BackendDown` error, for compatibility with MinIO sidekick.
 const BACKEND_DOWN_RETRY_AFTER_SECS: u32 = 120;
@@ -66,6 +66,13 @@ impl LocalReply {
             body,
         }
     }
+}
+
+/// Returns the body of an S3 error, whose message S3 clients display.
+pub fn s3_error_document(code: &str, message: &str) -> String {
+    let mut body = format!("<Error><Code>{code}</Code><Message>");
+    escape_xml(message.trim_end(), &mut body);
+    body + "</Message></Error>\n"
 }
 
 /// Returns the trailers with which the sidecar ends a gRPC call.

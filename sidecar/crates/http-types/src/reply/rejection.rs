@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use crds::config::RateLimit;
 use http::StatusCode;
 
-use super::{LocalReply, S3Refusal, TEXT_CONTENT_TYPE, XML_CONTENT_TYPE, escape_xml};
+use super::{LocalReply, S3Refusal, TEXT_CONTENT_TYPE, XML_CONTENT_TYPE, s3_error_document};
 use crate::message::BadRequest;
 
 /// `Retry-After` value when there is no live backend. It is short, because backends change within seconds.
@@ -144,12 +144,10 @@ impl Rejection {
         Self::ObjectChanged.into_s3_error("PreconditionFailed")
     }
 
-    /// Gives the rejection the body of an S3 error, whose message S3 clients display.
+    /// Gives the rejection the body of an S3 error.
     #[must_use]
     pub fn into_s3_error(self, code: &str) -> Self {
-        let mut body = format!("<Error><Code>{code}</Code><Message>");
-        escape_xml(&self.to_string(), &mut body);
-        body.push_str("</Message></Error>\n");
+        let body = s3_error_document(code, &self.to_string());
         Self::WithBody { rejection: Box::new(self), content_type: XML_CONTENT_TYPE, body }
     }
 

@@ -15,7 +15,7 @@ use aws_credential_types::{
 use crds::format_error_chain;
 use sidecar_base::backoff::FullJitterBackoff;
 use tokio::{
-    sync::watch,
+    sync::{Notify, watch},
     time::{sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -37,6 +37,7 @@ pub struct RefreshingCredentials {
     /// Also has the earlier credentials, which clients may still use.
     pub(super) fetched: Arc<Keyring>,
     status: watch::Receiver<FetchStatus>,
+    reload: Arc<Notify>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -55,9 +56,23 @@ impl RefreshingCredentials {
         let current = Arc::default();
         let fetched = Arc::default();
         let (sender, status) = watch::channel(FetchStatus::Pending);
-        let task =
-            tokio::spawn(refresh_loop(label, provider, Arc::clone(&current), Arc::clone(&fetched), sender));
-        Self { current, fetched, status, _task: AbortOnDropHandle::new(task) }
+        let reload = Arc::default();
+        let task = tokio::spawn(refresh_loop(
+            label,
+            provider,
+            Arc::clone(&current),
+            Arc::clone(&fetched),
+            sender,
+            Arc::clone(&reload),
+        ));
+        Self { current, fetched, status, reload, _task: AbortOnDropHandle::new(task) }
+    }
+
+    /// Reloads credentials that never expire within a few seconds, because their files may have changed.
+    pub(super) fn reload_keys(&self) {
+        if self.current().is_some_and(|credentials| credentials.expiry().is_none()) {
+            self.reload.notify_one();
+        }
     }
 
     /// Waits for the first fetch attempt to finish.
@@ -100,6 +115,7 @@ async fn refresh_loop(
     current: Arc<ArcSwapOption<Credentials>>,
     keyring: Arc<Keyring>,
     status: watch::Sender<FetchStatus>,
+    reload: Arc<Notify>,
 ) {
     let mut backoff = FullJitterBackoff::default();
     loop {
@@ -135,7 +151,9 @@ async fn refresh_loop(
                 backoff.next_delay()
             }
         };
-        sleep(delay).await;
+        let min_delay = delay.min(MIN_REFRESH_INTERVAL);
+        sleep(min_delay).await;
+        let _ = timeout(delay - min_delay, reload.notified()).await;
     }
 }
 
@@ -212,6 +230,18 @@ mod tests {
             Ok("b"),
             "the refresh should succeed after one failure"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn denial_reloads_keys_but_not_sessions() {
+        let key = |name: &str| Ok(Credentials::new(name, "secret", None, None, "test"));
+        for (first, expected) in [(key("a"), "b"), (expiring_credentials("a", 3600), "a")] {
+            let cached = start(vec![first, key("b")]);
+            assert_eq!(access_key_id(&cached).await.as_deref(), Ok("a"));
+            cached.reload_keys();
+            sleep(2 * MIN_REFRESH_INTERVAL).await;
+            assert_eq!(access_key_id(&cached).await.as_deref(), Ok(expected));
+        }
     }
 
     #[tokio::test(start_paused = true)]

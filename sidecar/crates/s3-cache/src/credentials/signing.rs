@@ -64,6 +64,11 @@ impl SigningCredentials {
         self.source().map(|source| source.fetched.find(access_key, token)).unwrap_or_default()
     }
 
+    /// See [`RefreshingCredentials::reload_keys`].
+    pub fn reload_keys(&self) {
+        self.source().inspect(|source| source.reload_keys());
+    }
+
     pub fn has_identity(&self) -> bool {
         self.source().is_some()
     }

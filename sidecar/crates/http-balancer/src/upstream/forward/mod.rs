@@ -181,7 +181,7 @@ pub(crate) async fn forward(
         signing: None,
         body_hash: None,
         has_changed_region: false,
-        has_changed_spaces: false,
+        has_changed_dialect: false,
     };
     match pinned {
         Some(pinned) => forwarder.send_pinned(*pinned).await,
@@ -206,7 +206,7 @@ struct Forwarder<'a> {
     /// Hash of the request body, computed when a site's signature first needs it.
     body_hash: Option<String>,
     has_changed_region: bool,
-    has_changed_spaces: bool,
+    has_changed_dialect: bool,
 }
 
 impl Forwarder<'_> {
@@ -748,7 +748,7 @@ impl Forwarder<'_> {
             && let Some(signer) =
                 self.upstream_request.signers.and_then(|signers| signers.for_site(&backend.site))
         {
-            signer.update_clock_skew(self.response);
+            signer.record_denial(self.response);
         }
         match result {
             Ok(()) if self.response.status == 408 && self.is_marked_unprocessed(&connection.stream) => {

@@ -13,8 +13,8 @@ use crate::{
     context::RequestContext,
     downstream::Downstream,
     sign::{
-        self, Caller, Destination, HostComparison, PayloadHash, Signature, SignedAddress, Sigv4Signer,
-        SiteSigners, SpacesGuess,
+        self, Caller, Destination, DialectGuess, HostComparison, PayloadHash, Signature, SignedAddress,
+        Sigv4Signer, SiteSigners,
     },
     stream::{BufferedStream, MirroredBody, RequestUpload, Transport, UploadError},
     upstream::{pool::ConnectionPool, response_class::MAX_INSPECTED_BODY_BYTES},
@@ -25,7 +25,7 @@ pub(super) struct AttemptSigning {
     /// `None` if the request keeps its own signature, or stays without one.
     pub(super) lines: Option<Vec<u8>>,
     pub(super) destination: Destination,
-    guess: Option<SpacesGuess>,
+    guess: Option<DialectGuess>,
 }
 
 impl Forwarder<'_> {
@@ -159,7 +159,7 @@ impl Forwarder<'_> {
         }
         if let Some(guess) = sent.guess.filter(|_| self.response.status == 403) {
             signer.reject_guess(guess);
-            return Ok(!std::mem::replace(&mut self.has_changed_spaces, true) && self.can_replay_body());
+            return Ok(!std::mem::replace(&mut self.has_changed_dialect, true) && self.can_replay_body());
         }
         Ok(self.try_change_region(signers, signer, &sent.destination, pool).await)
     }
@@ -171,11 +171,12 @@ impl Forwarder<'_> {
         signer: &Sigv4Signer,
         backend: &mut BufferedStream,
     ) -> Result<(), ForwardError> {
+        // A presigned POST form has its signature in the body.
+        self.client.peek_response_body(backend, self.response.framing, MAX_INSPECTED_BODY_BYTES).await;
+        if let Some(explained) = signer.foreign_callers.explain_error(self.response, backend.input()) {
+            return Err(ForwardError::Rejected(explained));
+        }
         let (message, fix) = if matches!(self.upstream_request.caller, Caller::Foreign) {
-            self.client.peek_response_body(backend, self.response.framing, MAX_INSPECTED_BODY_BYTES).await;
-            if let Some(explained) = signer.foreign_callers.explain_error(self.response, backend.input()) {
-                return Err(ForwardError::Rejected(explained));
-            }
             ("the store denies clients that have their own credentials", "check their permissions")
         } else {
             (
