@@ -132,7 +132,12 @@ static COMMANDS: &[Command] = &[
 ];
 
 /// Runs a command of a script. The script has a turn only with the keys that it has declared.
-fn run_for_script(call: &mut Call<'_>, words: Arguments<'_>, declared: Arguments<'_>) -> Outcome {
+fn run_for_script(
+    call: &mut Call<'_>,
+    words: Arguments<'_>,
+    declared: Arguments<'_>,
+    may_write: bool,
+) -> Outcome {
     let [name, arguments @ ..] = words else {
         return Err(Error::Invalid("Please specify at least one argument for this call"));
     };
@@ -144,6 +149,9 @@ fn run_for_script(call: &mut Call<'_>, words: Arguments<'_>, declared: Arguments
             message: "a script can only run commands on the keys that it declares; pass each key in KEYS",
             reported_as: "a script that reaches beyond its declared keys",
         });
+    }
+    if !may_write && matches!(command.operation, Some(Put | Delete)) {
+        return Err(Error::Invalid("Write commands are not allowed from read-only scripts."));
     }
     call.name = command.name;
     command.run(call, arguments)

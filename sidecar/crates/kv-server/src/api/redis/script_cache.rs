@@ -17,6 +17,8 @@ pub(super) struct ScriptCache {
     /// The digests, from the oldest to the newest.
     order: VecDeque<String>,
     bytes: usize,
+    /// The Lua state that has compiled the scripts, and the functions that run them.
+    pub(super) interpreter: Option<(mlua::Lua, mlua::Table)>,
 }
 
 impl ScriptCache {

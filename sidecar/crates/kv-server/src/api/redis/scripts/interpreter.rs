@@ -1,169 +1,172 @@
-//! Runs one script. Each run has its own Lua state, so scripts share nothing and hold no memory afterward.
+//! Runs scripts. They share one Lua state, in which `sandbox.lua` lets them change nothing that outlasts them.
 
-use std::{cell::Cell, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    mem,
+};
 
 use mlua::{
-    Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState,
-    chunk::ChunkMode,
+    BString, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, ObjectLike, StdLib, Table, Value, VmState,
 };
 
 use super::{
-    limits::{INSTRUCTIONS_PER_CHECK, MAX_MEMORY_BYTES, Timer, is_pattern_affordable},
-    values::{read_reply, single_line, text_field, to_word, write_reply},
+    limits::{self, OUT_OF_MEMORY},
+    patterns,
+    values::{ResultWriter, read_reply, single_line, to_words},
 };
 use crate::api::redis::{
     call::{Arguments, Call, Outcome},
     error::Error,
+    handshake::REDIS_VERSION,
     parser::MAX_COMMAND_BYTES,
     reply::Replies,
-    script_cache::digest,
+    script_cache::{ScriptCache, digest},
 };
 
-const OUT_OF_TIME: Error = Error::Refused {
-    message: "the script was stopped after 200 ms, and its earlier writes remain; do less in one script",
-    reported_as: "a script that takes too long",
-};
-const OUT_OF_MEMORY: Error = Error::Refused {
-    message: "the script was stopped at 8 MiB of memory, and its earlier writes remain; do less in one script",
-    reported_as: "a script that needs too much memory",
-};
-const COSTLY_PATTERN: Error = Error::Refused {
-    message: "matching the script's pattern could take too long; use fewer repetitions or a shorter string",
-    reported_as: "a script with a costly pattern",
-};
-const MISSING_LIBRARY: Error = Error::Refused {
-    message: "the store's scripts have no cjson, cmsgpack, struct or bit; use a Redis server for this script",
-    reported_as: "a script that needs cjson, cmsgpack, struct or bit",
+const INSTRUCTIONS_PER_CHECK: u32 = 100;
+/// A state that holds more compiled scripts and garbage than this is replaced.
+const MAX_RETAINED_BYTES: usize = 2 << 20;
+
+const MISSING_FEATURE: Error = Error::Refused {
+    message: "the store's scripts lack this part of Lua, such as cmsgpack, struct or bit; use a Redis server for it",
+    reported_as: "a script that needs a missing part of Lua, such as cmsgpack, struct or bit",
 };
 
-/// Runs the command in the first argument for a script that has declared the keys in the second.
-pub(in crate::api::redis) type CommandRunner = fn(&mut Call<'_>, Arguments<'_>, Arguments<'_>) -> Outcome;
+/// Runs a script's command, given the keys that the script has declared and whether it may write.
+pub(in crate::api::redis) type CommandRunner =
+    fn(&mut Call<'_>, Arguments<'_>, Arguments<'_>, bool) -> Outcome;
 
 pub(super) struct Script<'a> {
     pub(super) source: &'a [u8],
+    pub(super) digest: &'a str,
     pub(super) keys: Arguments<'a>,
     pub(super) arguments: Arguments<'a>,
     pub(super) run_command: CommandRunner,
 }
 
-pub(super) fn check_syntax(source: &[u8]) -> Outcome {
-    new_state().and_then(|lua| compile(&lua, source)).map(drop).map_err(|error| describe(&error))
+pub(super) fn compile(cache: &RefCell<ScriptCache>, source: &[u8]) -> Outcome {
+    with_interpreter(cache, |_, runner| {
+        runner.call_function("compile", (digest(source), BString::from(source)))
+    })
 }
 
 impl Script<'_> {
     pub(super) fn run(&self, call: &mut Call<'_>) -> Outcome {
-        let lua = new_state().map_err(|error| describe(&error))?;
-        let timer = Rc::new(Timer::start());
-        let refusal = Cell::new(None);
-        let result = self.evaluate(&lua, call, &timer, &refusal);
-        match (result, refusal.take()) {
-            _ if timer.has_expired() => Err(OUT_OF_TIME),
-            (_, Some(refusal)) => Err(refusal),
-            (Ok((true, value)), _) => write_reply(call.reply, &value, 0),
-            (Ok((false, Value::Error(error))), _) => Err(describe(&error)),
-            (Ok((false, Value::String(text))), _) if text == "not enough memory" => Err(OUT_OF_MEMORY),
-            (Ok((false, value)), _) => {
-                Err(Error::FromScript(text_field(&value, "err").unwrap_or_else(|| {
-                    format!(
-                        "ERR {}",
-                        single_line(&value.as_string().map(LuaString::to_string_lossy).unwrap_or_default())
-                    )
-                })))
-            }
-            (Err(error), _) => Err(describe(&error)),
-        }
+        let caller = (call.name, call.client.database);
+        let outcome = with_interpreter(&call.server.scripts, |lua, runner| self.evaluate(lua, runner, call));
+        (call.name, call.client.database) = caller;
+        outcome
     }
 
-    /// Returns whether the script succeeded, and its result or error.
-    fn evaluate(
-        &self,
-        lua: &Lua,
-        call: &mut Call<'_>,
-        timer: &Rc<Timer>,
-        refusal: &Cell<Option<Error>>,
-    ) -> mlua::Result<(bool, Value)> {
-        let refuse = |error| {
-            refusal.set(Some(error));
-            Err::<(), _>(mlua::Error::runtime("refused"))
+    /// Writes the script's result, or returns the text of its error.
+    fn evaluate(&self, lua: &Lua, runner: Table, call: &mut Call<'_>) -> mlua::Result<Option<BString>> {
+        let to_table =
+            |words: Arguments<'_>| lua.create_sequence_from(words.iter().copied().map(BString::from));
+        let is_read_only = call.name.ends_with("_ro");
+        let mode = Cell::new((false, false));
+        let call = RefCell::new(call);
+        let call_store = |words: MultiValue| {
+            limits::check(lua).map(|()| self.call_store(&mut call.borrow_mut(), &words, mode.get()))
         };
-        let script = compile(lua, self.source)?;
-        lua.scope(|scope| {
-            let helpers = (
-                scope.create_function_mut(|lua, words: MultiValue| {
-                    timer.check()?;
-                    read_reply(lua, &mut self.call_store(call, &words).as_slice())
-                })?,
-                scope.create_function(|_, text: LuaString| Ok(digest(&text.as_bytes())))?,
-                scope.create_function(|_, ()| timer.check())?,
-                scope.create_function(
-                    |_, (length, pattern, extra, is_plain): (usize, LuaString, usize, bool)| {
-                        match is_pattern_affordable(length, &pattern.as_bytes(), extra, is_plain) {
-                            true => timer.check(),
-                            false => refuse(COSTLY_PATTERN),
-                        }
-                    },
-                )?,
-                scope.create_function(|_, ()| refuse(MISSING_LIBRARY))?,
-            );
-            let sandbox = lua.load(include_str!("sandbox.lua")).set_name("@sandbox");
-            let (environment, protected_call): (Table, Function) = sandbox.call(helpers)?;
-            for (name, words) in [("KEYS", self.keys), ("ARGV", self.arguments)] {
-                let table = lua.create_table()?;
-                words.iter().try_for_each(|word| table.raw_push(lua.create_string(word)?))?;
-                environment.raw_set(name, table)?;
-            }
-            script.set_environment(environment)?;
-            let timer = Rc::clone(timer);
-            let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
-            lua.set_hook(triggers, move |_, _| timer.check().map(|()| VmState::Continue))?;
-            protected_call.call(&script)
-        })
+        let (failure, result): (Option<BString>, Value) = lua.scope(|scope| {
+            let call = scope.create_function(|lua, words| {
+                read_reply(lua, &mut call_store(words)?.map_err(mlua::Error::external)?.as_slice())
+            })?;
+            let pcall = scope.create_function(|lua, words| {
+                let reply = call_store(words)?.unwrap_or_else(|error| format!("-{error}\r\n").into());
+                read_reply(lua, &mut reply.as_slice())
+            })?;
+            let configure = scope.create_function(|_, new_mode| Ok(mode.replace(new_mode)))?;
+            let source = lua.create_string(self.source)?;
+            let (keys, arguments) = (to_table(self.keys)?, to_table(self.arguments)?);
+            runner.call_function(
+                "run",
+                (self.digest, source, is_read_only, keys, arguments, call, pcall, configure),
+            )
+        })?;
+        if failure.is_none() {
+            let (_, has_booleans) = mode.get();
+            ResultWriter { lua, reply: call.into_inner().reply, has_booleans }.write(&result, 0)?;
+        }
+        Ok(failure)
     }
 
-    /// Runs a command, and returns its reply in RESP2.
-    fn call_store(&self, call: &mut Call<'_>, words: &MultiValue) -> Vec<u8> {
-        let mut reply = Replies::default();
-        let Call { name, now, server, stats, .. } = *call;
+    /// Runs a command, and returns its encoded reply.
+    fn call_store(
+        &self,
+        call: &mut Call<'_>,
+        words: &MultiValue,
+        (may_write, is_resp3): (bool, bool),
+    ) -> Result<Vec<u8>, Error> {
+        let client_replies = mem::replace(call.reply, Replies { is_resp3, ..Replies::default() });
         let outcome = to_words(words).and_then(|words| {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            let mut inner =
-                Call { name, node: call.node, now, client: call.client, reply: &mut reply, server, stats };
-            (self.run_command)(&mut inner, &words, self.keys)
+            (self.run_command)(call, &words, self.keys, may_write)
         });
-        let bytes =
-            outcome.and_then(|()| reply.output.to_vec(call.node, MAX_COMMAND_BYTES).ok_or(OUT_OF_MEMORY));
-        bytes.unwrap_or_else(|error| {
-            error.record(stats);
-            format!("-{error}\r\n").into()
-        })
+        let reply = mem::replace(call.reply, client_replies);
+        outcome
+            .and_then(|()| reply.output.to_vec(call.node, MAX_COMMAND_BYTES).ok_or(OUT_OF_MEMORY))
+            .inspect_err(|error| error.record(call.stats))
     }
 }
 
-fn to_words(values: &MultiValue) -> Result<Vec<Vec<u8>>, Error> {
-    let mut size = 0;
-    let words = values.iter().map(|value| {
-        let word = to_word(value).ok_or(Error::Invalid("Command arguments must be strings or integers"))?;
-        size += word.len();
-        if size > MAX_COMMAND_BYTES { Err(Error::TooLarge) } else { Ok(word) }
-    });
-    words.collect()
+/// Calls `work` with the functions of `runner.lua`. It returns the text of an error reply if the script fails.
+fn with_interpreter(
+    cache: &RefCell<ScriptCache>,
+    work: impl FnOnce(&Lua, Table) -> mlua::Result<Option<BString>>,
+) -> Outcome {
+    let (lua, runner) = cache.borrow_mut().interpreter.take().map_or_else(new_state, Ok).map_err(describe)?;
+    let result = limits::start(&lua).and_then(|()| work(&lua, runner.clone()));
+    // A script that was stopped can have interrupted the sandbox's own code, so its state is not kept.
+    limits::take_reason_for_stop(&lua).map_or(Ok(()), Err)?;
+    let failure = result.map_err(describe)?;
+    cache.borrow_mut().interpreter = (lua.used_memory() < MAX_RETAINED_BYTES).then_some((lua, runner));
+    failure.map_or(Ok(()), |text| Err(Error::FromScript(single_line(&text))))
 }
 
-fn new_state() -> mlua::Result<Lua> {
+fn new_state() -> mlua::Result<(Lua, Table)> {
     let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-    lua.set_memory_limit(MAX_MEMORY_BYTES)?;
-    Ok(lua)
+    let native = lua.create_table_from([
+        ("catch", lua.create_function(catch)?),
+        ("find_plain", lua.create_function(patterns::find_plain)?),
+        ("rehearse", lua.create_function(patterns::rehearse)?),
+        ("refuse", lua.create_function(|lua, ()| Err::<(), _>(limits::stop(lua, MISSING_FEATURE)))?),
+        ("sha1hex", lua.create_function(|_, text: LuaString| Ok(digest(&text.as_bytes())))?),
+    ])?;
+    let load = |source: &'static str| lua.load(source).set_name("@sandbox");
+    let cjson: Table = load(include_str!("cjson.lua")).call(Value::NULL)?;
+    let sandbox: MultiValue = load(include_str!("sandbox.lua")).call((&native, cjson, REDIS_VERSION))?;
+    let runner = load(include_str!("runner.lua")).call((native, sandbox))?;
+    let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
+    lua.set_hook(triggers, |lua, _| limits::check(lua).map(|()| VmState::Continue))?;
+    Ok((lua, runner))
 }
 
-/// Accepts only text, because Lua does not verify bytecode.
-fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
-    lua.load(source).set_name("@user_script").set_mode(ChunkMode::Text).into_function()
+/// Turns an error into the value that a script gets in Redis, or fails if scripts may not catch it.
+fn catch(lua: &Lua, failure: Value) -> mlua::Result<Value> {
+    limits::check(lua)?;
+    match (failure.as_error().map(root_cause), failure.as_string()) {
+        (Some(mlua::Error::MemoryError(_)), _) => Err(limits::stop(lua, OUT_OF_MEMORY)),
+        (_, Some(text)) if *text == "not enough memory" => Err(limits::stop(lua, OUT_OF_MEMORY)),
+        (Some(mlua::Error::ExternalError(reply)), _) => {
+            lua.pack(lua.create_table_from([("err", reply.to_string())])?)
+        }
+        (Some(mlua::Error::RuntimeError(text)), _) => lua.pack(text.as_str()),
+        (Some(error), _) => lua.pack(error.to_string()),
+        (None, _) => Ok(failure),
+    }
 }
 
-fn describe(error: &mlua::Error) -> Error {
+fn root_cause(error: &mlua::Error) -> &mlua::Error {
     match error {
+        mlua::Error::CallbackError { cause, .. } => root_cause(cause),
+        _ => error,
+    }
+}
+
+fn describe(error: mlua::Error) -> Error {
+    match root_cause(&error) {
         mlua::Error::MemoryError(_) => OUT_OF_MEMORY,
-        mlua::Error::CallbackError { cause, .. } => describe(cause),
-        _ => Error::FromScript(format!("ERR {}", single_line(&error.to_string()))),
+        cause => Error::FromScript(format!("ERR {}", single_line(cause.to_string().as_bytes()))),
     }
 }

@@ -1,82 +1,56 @@
 //! The limits of a script. It runs on the store's thread, so all clients and peers wait for it.
 
-use std::{
-    cell::Cell,
-    time::{Duration, Instant},
+use std::time::{Duration, Instant};
+
+use mlua::Lua;
+
+use crate::api::redis::error::Error;
+
+const MAX_MEMORY_BYTES: usize = 8 << 20;
+const MAX_DURATION: Duration = Duration::from_millis(200);
+
+const OUT_OF_TIME: Error = Error::Refused {
+    message: "the script was stopped after 200 ms, and its earlier writes remain; do less in one script",
+    reported_as: "a script that takes too long",
+};
+pub(super) const OUT_OF_MEMORY: Error = Error::Refused {
+    message: "the script was stopped at 8 MiB of memory, and its earlier writes remain; do less in one script",
+    reported_as: "a script that needs too much memory",
 };
 
-pub(super) const MAX_MEMORY_BYTES: usize = 8 << 20;
-pub(super) const INSTRUCTIONS_PER_CHECK: u32 = 100;
-
-const MAX_DURATION: Duration = Duration::from_millis(200);
-const MAX_PATTERN_STEPS: f64 = 1e8;
-
 /// Measures a script's time. Its longest pause does not count, so that a throttled CPU fails no short script.
-pub(super) struct Timer {
+struct Timer {
     started_at: Instant,
-    checked_at: Cell<Instant>,
-    longest_pause: Cell<Duration>,
-    has_expired: Cell<bool>,
+    checked_at: Instant,
+    longest_pause: Duration,
 }
 
-impl Timer {
-    pub(super) fn start() -> Self {
-        let now = Instant::now();
-        Self {
-            started_at: now,
-            checked_at: Cell::new(now),
-            longest_pause: Cell::default(),
-            has_expired: Cell::new(false),
-        }
-    }
-
-    pub(super) fn check(&self) -> mlua::Result<()> {
-        let now = Instant::now();
-        let pause = now - self.checked_at.replace(now);
-        self.longest_pause.update(|longest| longest.max(pause));
-        if now - self.started_at > MAX_DURATION + self.longest_pause.get() {
-            self.has_expired.set(true);
-            return Err(mlua::Error::runtime("the script has run out of time"));
-        }
-        Ok(())
-    }
-
-    pub(super) fn has_expired(&self) -> bool {
-        self.has_expired.get()
-    }
+/// Starts the limits of the next script.
+pub(super) fn start(lua: &Lua) -> mlua::Result<()> {
+    let now = Instant::now();
+    lua.set_app_data(Timer { started_at: now, checked_at: now, longest_pause: Duration::ZERO });
+    lua.set_memory_limit(lua.used_memory() + MAX_MEMORY_BYTES).map(drop)
 }
 
-/// Returns whether matching is sure to end soon. Lua backtracks, so each repetition multiplies the worst case.
-pub(super) fn is_pattern_affordable(
-    text_length: usize,
-    pattern: &[u8],
-    replacement_length: usize,
-    is_plain: bool,
-) -> bool {
-    // The minimum also bounds the depth of Lua's recursion, which follows the number of repetitions.
-    let length = text_length.max(16) as f64;
-    let mut steps = (pattern.len() + replacement_length) as f64;
-    if is_plain {
-        return steps * length <= MAX_PATTERN_STEPS;
+/// Fails if the script has run out of time or has been stopped.
+pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
+    let now = Instant::now();
+    let has_time = lua.app_data_mut::<Timer>().is_some_and(|mut timer| {
+        timer.longest_pause = timer.longest_pause.max(now - timer.checked_at);
+        timer.checked_at = now;
+        now - timer.started_at <= MAX_DURATION + timer.longest_pause
+    });
+    if has_time { Ok(()) } else { Err(stop(lua, OUT_OF_TIME)) }
+}
+
+/// Returns an error that the script cannot catch. Its client gets the first reason.
+pub(super) fn stop(lua: &Lua, reason: Error) -> mlua::Error {
+    if lua.remove_app_data::<Timer>().is_some() {
+        lua.set_app_data(reason);
     }
-    // Trying each start is like one more repetition.
-    let mut repetitions = u32::from(!pattern.starts_with(b"^"));
-    let mut bytes = pattern.iter();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'%' => repetitions += u32::from(matches!(bytes.next(), Some(b'b' | b'1'..=b'9'))),
-            b'[' => {
-                while let Some(member) = bytes.next().filter(|member| **member != b']') {
-                    if *member == b'%' {
-                        bytes.next();
-                    }
-                }
-            }
-            b'*' | b'+' | b'-' => repetitions += 1,
-            b'?' => steps *= 2.0,
-            _ => {}
-        }
-    }
-    let splits = (1..=repetitions).map(|count| (length + f64::from(count)) / f64::from(count));
-    steps * splits.product::<f64>() <= MAX_PATTERN_STEPS
+    mlua::Error::runtime("the script has been stopped")
+}
+
+pub(super) fn take_reason_for_stop(lua: &Lua) -> Option<Error> {
+    lua.remove_app_data()
 }

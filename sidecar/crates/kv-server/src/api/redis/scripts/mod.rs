@@ -2,9 +2,10 @@
 
 mod interpreter;
 mod limits;
+mod patterns;
 mod values;
 
-use self::interpreter::{CommandRunner, Script, check_syntax};
+use self::interpreter::{CommandRunner, Script, compile};
 use super::{
     call::{Arguments, Call, Outcome, integer},
     error::Error,
@@ -13,8 +14,8 @@ use super::{
 pub(super) fn eval(call: &mut Call<'_>, arguments: Arguments<'_>, run_command: CommandRunner) -> Outcome {
     let source = arguments[0];
     let (keys, arguments) = split_keys(arguments)?;
-    call.server.scripts.borrow_mut().insert(source);
-    Script { source, keys, arguments, run_command }.run(call)
+    let digest = &call.server.scripts.borrow_mut().insert(source);
+    Script { source, digest, keys, arguments, run_command }.run(call)
 }
 
 pub(super) fn eval_by_digest(
@@ -22,24 +23,26 @@ pub(super) fn eval_by_digest(
     arguments: Arguments<'_>,
     run_command: CommandRunner,
 ) -> Outcome {
-    let source = call.server.scripts.borrow().get(arguments[0]).ok_or(Error::NoScript)?;
+    let source = &call.server.scripts.borrow().get(arguments[0]).ok_or(Error::NoScript)?;
+    let digest = &String::from_utf8_lossy(arguments[0]).to_ascii_lowercase();
     let (keys, arguments) = split_keys(arguments)?;
-    Script { source: &source, keys, arguments, run_command }.run(call)
+    Script { source, digest, keys, arguments, run_command }.run(call)
 }
 
 pub(super) fn manage(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    let mut scripts = call.server.scripts.borrow_mut();
+    let scripts = &call.server.scripts;
     match (arguments[0].to_ascii_lowercase().as_slice(), &arguments[1..]) {
         (b"load", [source]) => {
-            check_syntax(source)?;
-            call.reply.string(scripts.insert(source).as_bytes());
+            compile(scripts, source)?;
+            call.reply.string(scripts.borrow_mut().insert(source).as_bytes());
         }
         (b"exists", digests @ [_, ..]) => {
             call.reply.array(digests.len());
+            let scripts = scripts.borrow();
             digests.iter().for_each(|digest| call.reply.integer(u8::from(scripts.get(digest).is_some())));
         }
         (b"flush", [] | [_]) => {
-            *scripts = Default::default();
+            scripts.take();
             call.reply.status("OK");
         }
         _ => return Err(Error::Invalid("unknown subcommand; use LOAD, EXISTS or FLUSH")),

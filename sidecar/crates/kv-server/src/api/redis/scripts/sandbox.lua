@@ -1,84 +1,169 @@
--- Builds the environment of a script. It has no files, modules, coroutines or `load`.
-local run_command, sha1hex, check_time, check_pattern, refuse_library = ...
+-- Builds the environment of scripts, after that of Redis 7.0. It has no files, modules, coroutines or `load`.
+local native, cjson, version = ...
+local catch, find_plain, rehearse = native.catch, native.find_plain, native.rehearse
 
--- A script must not catch its own timeout.
-local function finish_protected_call(...)
-  check_time()
-  return ...
+-- Scripts share this state, so they get read-only views of its tables. This maps each view to its table.
+local viewed = {}
+
+local READ_ONLY = "Attempt to modify a readonly table"
+local function refuse_write() error(READ_ONLY, 2) end
+
+local function read_only(contents)
+  local view = setmetatable({}, {__index = contents, __newindex = refuse_write, __metatable = false})
+  viewed[view] = contents
+  return view
+end
+
+local function writable(target)
+  if viewed[target] then error(READ_ONLY, 0) end
+  return target
+end
+
+local function next_viewed(target, key) return next(viewed[target] or target, key) end
+local function pairs_viewed(target)
+  if viewed[target] then return next_viewed, target, nil end
+  return pairs(target)
+end
+
+-- Stops a script that reads one of these names, which Redis has. `otherwise` handles the other unknown names.
+local function lacking(names, contents, otherwise)
+  local is_lacking = {}
+  for _, name in ipairs(names) do is_lacking[name] = true end
+  return setmetatable(contents, {__index = function(_, name)
+    if is_lacking[name] then native.refuse() end
+    if otherwise then otherwise(name) end
+  end})
+end
+
+-- As in Redis, `pcall` returns only the text of an error reply.
+local function finish_pcall(is_ok, ...)
+  if is_ok then return true, ... end
+  local failure = catch((...))
+  local text = type(failure) == "table" and rawget(failure, "err")
+  return false, type(text) == "string" and text or failure
+end
+
+-- The handler runs after the stack has unwound, because Lua calls no hooks while it handles an error of a hook.
+local function finish_xpcall(handler, is_ok, ...)
+  if is_ok then return true, ... end
+  return false, (select(2, finish_pcall(pcall(handler, catch((...))))))
 end
 
 -- The timer cannot interrupt a C function, so the functions that could take long are checked first.
-local find, gsub, rep = string.find, string.gsub, string.rep
-for _, name in ipairs({"match", "gmatch"}) do
-  local original = string[name]
-  string[name] = function(text, pattern, ...)
-    check_pattern(#tostring(text), pattern, 0, false)
-    return original(text, pattern, ...)
-  end
+-- Each gets exactly the numbers that were checked, because Lua's conversion to an integer can overflow.
+local find, match, gmatch, gsub = string.find, string.match, string.gmatch, string.gsub
+local len, rep, sub, max, min, modf = string.len, string.rep, string.sub, math.max, math.min, math.modf
+local MAX_MATCHES = 2 ^ 30
+
+local function first_position(text, start)
+  start = modf(start or 1)
+  return min(len(text) + 1, max(1, start < 0 and len(text) + start + 1 or start))
 end
 function string.find(text, pattern, start, is_plain)
-  check_pattern(#tostring(text), pattern, 0, not not is_plain)
-  return find(text, pattern, start, is_plain)
+  start = first_position(text, start)
+  if is_plain or not find(match(pattern, "%Z*"), "[$*+?.([%%^-]") then
+    local position = find_plain(text, pattern, start)
+    if not position then return nil end
+    return position, position + len(pattern) - 1
+  end
+  rehearse(text, pattern, start, 1, 0)
+  return find(text, pattern, start)
+end
+function string.match(text, pattern, start)
+  start = first_position(text, start)
+  rehearse(text, pattern, start, 1, 0)
+  return match(text, pattern, start)
+end
+function string.gmatch(text, pattern)
+  -- Only here is a leading caret an ordinary character.
+  rehearse(text, sub(pattern, 1, 1) == "^" and "%" .. pattern or pattern, 1, MAX_MATCHES, 0)
+  return gmatch(text, pattern)
 end
 function string.rep(text, count)
   return text == "" and text or rep(text, count)
 end
 
+-- Each level of `gsub` takes 9 KiB of the thread's stack.
+local depth = 0
+function string.gsub(text, pattern, replacement, limit)
+  limit = min(MAX_MATCHES, max(0, (modf(limit or MAX_MATCHES))))
+  rehearse(text, pattern, 1, limit, type(replacement) == "string" and #replacement or 0)
+  assert(depth < 8, "string.gsub is nested too deeply")
+  depth = depth + 1
+  local is_ok, result, count = pcall(gsub, text, pattern, replacement, limit)
+  depth = depth - 1
+  if not is_ok then error(result, 0) end
+  return result, count
+end
+string.dump, string.gfind = nil, string.gmatch
+
 -- These three loop over a range that need not exist, and Lua 5.1 does not check it for overflow.
-local MAX_INDEX, abs = 2 ^ 20, math.abs
+local MAX_INDEX, abs, insert, remove, sort = 2 ^ 20, math.abs, table.insert, table.remove, table.sort
 local function check_index(index)
   assert(abs(index) <= MAX_INDEX, "table index is out of range")
 end
-for _, name in ipairs({"insert", "remove"}) do
-  local original = table[name]
-  table[name] = function(list, ...)
-    check_index(#list)
-    if select("#", ...) > 1 then check_index((...)) end
-    return original(list, ...)
-  end
+function table.insert(list, ...)
+  check_index(#list)
+  if select("#", ...) > 1 then check_index((...)) end
+  return insert(writable(list), ...)
+end
+function table.remove(list, ...)
+  check_index(#list)
+  return remove(list, ...)
 end
 local function checked_unpack(list, first, last)
   check_index(first or 1)
   check_index(last or #list)
   return unpack(list, first, last)
 end
+
+-- A comparison in Lua lets the timer interrupt a long sort.
+local function is_less(left, right) return left < right end
+function table.sort(list, compare)
+  return sort(list, compare and function(left, right) return compare(left, right) end or is_less)
+end
 table.foreach, table.foreachi = nil, nil
 
--- Each level of `gsub` takes 9 KiB of the thread's stack.
-local depth = 0
-function string.gsub(text, pattern, replacement, limit)
-  check_pattern(#tostring(text), pattern, #tostring(replacement), false)
-  assert(depth < 8, "string.gsub is nested too deeply")
-  depth = depth + 1
-  local is_ok, result, count = finish_protected_call(pcall(gsub, text, pattern, replacement, limit))
-  depth = depth - 1
-  if not is_ok then error(result, 0) end
-  return result, count
+local major, minor, patch = match(version, "(%d+)%.(%d+)%.(%d+)")
+local redis = lacking({"acl_check_cmd", "breakpoint", "debug"}, {
+  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+  REDIS_VERSION = version, REDIS_VERSION_NUM = major * 65536 + minor * 256 + patch,
+  sha1hex = native.sha1hex,
+})
+function redis.error_reply(text)
+  text = match(text, "^%-?(.*)")
+  return {err = find(text, " ", 1, true) and text or "ERR " .. text}
 end
-string.dump, string.gfind = nil, nil
-
-local redis = {pcall = run_command, sha1hex = sha1hex}
-function redis.call(...)
-  local reply = run_command(...)
-  if type(reply) == "table" and reply.err then error(reply) end
-  return reply
-end
-function redis.error_reply(text) return {err = text} end
 function redis.status_reply(text) return {ok = text} end
 function redis.replicate_commands() return true end
+-- The message is dropped, because it may hold the application's data.
+function redis.log() end
+function redis.set_repl(targets)
+  if targets ~= redis.REPL_ALL and targets ~= redis.REPL_REPLICA then native.refuse() end
+end
 
-local environment = {
-  assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, math = math, next = next,
-  pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, redis = redis, select = select,
-  server = redis, setmetatable = setmetatable, string = string, table = table, tonumber = tonumber,
-  tostring = tostring, type = type, unpack = checked_unpack,
-  pcall = function(...) return finish_protected_call(pcall(...)) end,
-}
-environment._G = environment
-setmetatable(environment, {
-  __index = function(_, name)
-    if name == "cjson" or name == "cmsgpack" or name == "struct" or name == "bit" then refuse_library() end
-    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-  end,
-})
-return environment, pcall
+lacking({
+  "new", "decode_invalid_numbers", "decode_max_depth", "encode_invalid_numbers", "encode_keep_buffer",
+  "encode_max_depth", "encode_number_precision", "encode_sparse_array",
+}, cjson)
+
+local globals = lacking({
+  "bit", "cmsgpack", "struct", "coroutine", "collectgarbage", "gcinfo", "getfenv", "setfenv", "load", "loadstring",
+}, {
+  _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs,
+  next = next_viewed, pairs = pairs_viewed, rawequal = rawequal, select = select, setmetatable = setmetatable,
+  tonumber = tonumber, tostring = tostring, type = type, unpack = checked_unpack,
+  cjson = read_only(cjson), math = read_only(math), redis = read_only(redis),
+  string = read_only(lacking({"dump"}, string)), table = read_only(lacking({"foreach", "foreachi"}, table)),
+  pcall = function(...) return finish_pcall(pcall(...)) end,
+  xpcall = function(body, handler) return finish_xpcall(handler, pcall(body)) end,
+  rawget = function(target, key) return rawget(viewed[target] or target, key) end,
+  rawset = function(target, key, value) return rawset(writable(target), key, value) end,
+}, function(name)
+  error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 3)
+end)
+globals._G, globals.server = read_only(globals), globals.redis
+getmetatable("").__metatable = read_only({__index = globals.string})
+
+return globals, redis
