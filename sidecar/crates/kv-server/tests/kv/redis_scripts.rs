@@ -138,13 +138,21 @@ async fn script_matches_patterns_that_are_cheap_whatever_their_worst_case() {
     check_replies("HELLO 2", &cases).await;
 }
 
+/// Redis refuses this, but scripts that were written for the store may rely on it.
+#[tokio::test]
+async fn script_can_assign_globals_and_extend_libraries() {
+    let script = "count = 2 function string.twice(text) return text:rep(count) end return ('a'):twice()";
+    check_replies("HELLO 2", &[(script, "$2 aa")]).await;
+}
+
 #[tokio::test]
 async fn script_changes_nothing_for_the_next_one() {
     let changes = [
         "x = 1",
         "rawset(_G, 'x', 1)",
         "math.x = 1",
-        "redis.call = nil",
+        "redis.call = 1",
+        "x = 1 error(setmetatable({}, {__tostring = error}))",
         "table.insert(math, 1)",
         "getmetatable('').__index.x = 1",
         "setmetatable(_G, nil)",

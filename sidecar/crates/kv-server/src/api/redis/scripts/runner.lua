@@ -1,5 +1,5 @@
 -- Compiles and runs scripts. A function that fails returns the text of an error reply first.
-local native, globals, redis = ...
+local native, globals, redis, clear_views = ...
 local compiled = {}
 
 local FLAGS = {
@@ -41,17 +41,15 @@ end
 local location
 local function note_location(failure)
   for level = 3, 16 do
-    location = select(2, pcall(error, "", level)):match("^user_script:%d+")
+    location = string.match(select(2, pcall(error, "", level)), "^user_script:%d+")
     if location then break end
   end
   return failure
 end
 
 local function describe(failure, digest)
-  local text = "ERR " .. tostring(failure)
-  if type(failure) == "table" then
-    text = type(rawget(failure, "err")) == "string" and failure.err or "ERR unknown error"
-  end
+  local text = type(failure) ~= "table" and "ERR " .. tostring(failure) or rawget(failure, "err")
+  if type(text) ~= "string" then text = "ERR unknown error" end
   return text .. " script: " .. digest .. (location and ", on @" .. location or "") .. "."
 end
 
@@ -73,9 +71,10 @@ local function run(digest, source, is_read_only, ...)
   globals.KEYS, globals.ARGV, redis.call, redis.pcall, configure = ...
   configure(may_write, false)
   local is_ok, result = xpcall(script.body, note_location)
+  if not is_ok then failure = describe(native.catch(result), digest) end
   globals.KEYS, globals.ARGV = nil, nil
-  if is_ok then return nil, result end
-  return describe(native.catch(result), digest)
+  clear_views()
+  return failure or nil, result
 end
 
 return {compile = compile, run = run}

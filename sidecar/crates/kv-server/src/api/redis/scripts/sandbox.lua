@@ -2,23 +2,27 @@
 local native, cjson, version = ...
 local catch, find_plain, rehearse = native.catch, native.find_plain, native.rehearse
 
--- Scripts share this state, so they get read-only views of its tables. This maps each view to its table.
+-- Scripts share this state, so they get views of its tables. What they assign stays in the view until they end.
+-- This maps each view to its table.
 local viewed = {}
 
-local READ_ONLY = "Attempt to modify a readonly table"
-local function refuse_write() error(READ_ONLY, 2) end
-
-local function read_only(contents)
-  local view = setmetatable({}, {__index = contents, __newindex = refuse_write, __metatable = false})
+local function view_of(contents)
+  local view = setmetatable({}, {__index = contents, __metatable = false})
   viewed[view] = contents
   return view
 end
 
-local function writable(target)
-  if viewed[target] then error(READ_ONLY, 0) end
-  return target
+local function clear_views()
+  for view in pairs(viewed) do
+    for key in pairs(view) do view[key] = nil end
+  end
 end
 
+local function rawget_viewed(target, key)
+  local value = rawget(target, key)
+  if value == nil and viewed[target] then return rawget(viewed[target], key) end
+  return value
+end
 local function next_viewed(target, key) return next(viewed[target] or target, key) end
 local function pairs_viewed(target)
   if viewed[target] then return next_viewed, target, nil end
@@ -105,7 +109,7 @@ end
 function table.insert(list, ...)
   check_index(#list)
   if select("#", ...) > 1 then check_index((...)) end
-  return insert(writable(list), ...)
+  return insert(list, ...)
 end
 function table.remove(list, ...)
   check_index(#list)
@@ -154,16 +158,17 @@ local globals = lacking({
   _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs,
   next = next_viewed, pairs = pairs_viewed, rawequal = rawequal, select = select, setmetatable = setmetatable,
   tonumber = tonumber, tostring = tostring, type = type, unpack = checked_unpack,
-  cjson = read_only(cjson), math = read_only(math), redis = read_only(redis),
-  string = read_only(lacking({"dump"}, string)), table = read_only(lacking({"foreach", "foreachi"}, table)),
+  cjson = view_of(cjson), math = view_of(math), redis = view_of(redis),
+  string = view_of(lacking({"dump"}, string)), table = view_of(lacking({"foreach", "foreachi"}, table)),
   pcall = function(...) return finish_pcall(pcall(...)) end,
   xpcall = function(body, handler) return finish_xpcall(handler, pcall(body)) end,
-  rawget = function(target, key) return rawget(viewed[target] or target, key) end,
-  rawset = function(target, key, value) return rawset(writable(target), key, value) end,
+  rawget = rawget_viewed, rawset = rawset,
 }, function(name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 3)
 end)
-globals._G, globals.server = read_only(globals), globals.redis
-getmetatable("").__metatable = read_only({__index = globals.string})
+globals._G, globals.server = view_of(globals), globals.redis
+local string_metatable = getmetatable("")
+string_metatable.__index = globals.string
+string_metatable.__metatable = view_of({__index = globals.string})
 
-return globals, redis
+return globals, redis, clear_views
