@@ -115,8 +115,8 @@ bench-%: ## Run one group of benchmarks
 	@e2e/bench/group $*
 
 .PHONY: bench-report
-bench-report: ## Run `bench`, `bench-redis` and `bench-cluster` for docs/reference/performance.md (needs root)
-	$(MAKE) --keep-going --jobs=1 bench-cluster bench bench-redis
+bench-report: ## Run `bench`, `bench-redis`, `bench-replicas` and `bench-cluster` for docs/reference/performance.md (needs root)
+	$(MAKE) --keep-going --jobs=1 bench-cluster bench bench-redis bench-replicas
 
 .PHONY: binaries
 binaries: ## Build the release binaries for PLATFORMS in target/binaries

@@ -1,11 +1,10 @@
-"""Measures a release build's Redis port: measure.py SIDECAR cpu|latency|conditional|hot_key|full_cache|churn..."""
+"""Measures a release build's Redis port: measure.py SIDECAR cpu|conditional|full_cache|churn..."""
 
 import csv
 import re
 import sys
 import time
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
@@ -40,11 +39,6 @@ def cpu(stack: ExitStack, sidecar: str) -> None:
                 print(f"{command}, pipeline {depth}, {name}: {median(runs):.2f} µs ({min(runs):.2f}-{max(runs):.2f})")
 
 
-def latency(stack: ExitStack, sidecar: str) -> None:
-    for store in start_group(stack, sidecar, 12)[:3]:
-        print(benchmark(store, "-t set -c 1 -n 3000 -r 10000 -d 100"))
-
-
 def sent_segments(servers: Sequence[Server]) -> int:
     """Counts the TCP segments with data on the servers' open connections. Each frame to a peer is one."""
     sockets = output("ss", "--tcp", "--info", "--processes", "--numeric", "--oneline")
@@ -73,21 +67,6 @@ def conditional(stack: ExitStack, sidecar: str) -> None:
         messages = (sent_segments(stores) - segments) / count
         latencies = f"p50 {result['p50_latency_ms']} ms, p99 {result['p99_latency_ms']} ms"
         print(f"{name}: {latencies}, {messages:.1f} messages, {cost:.0f} µs of CPU")
-
-
-def hot_key(stack: ExitStack, sidecar: str) -> None:
-    """Lets the clients of five stores run a rate limiter's script on one key."""
-    stores = start_group(stack, sidecar, 5)
-    pool = stack.enter_context(ThreadPoolExecutor(len(stores)))
-    count = 960
-    for clients in (1, 32):
-        options = f"-c {clients} -n {count} EVAL return(redis.call('incr',KEYS[1])) 1 rate:{clients}"
-        start = time.monotonic()
-        reports = list(pool.map(benchmark, stores, [options] * len(stores)))
-        rate = count * len(stores) / (time.monotonic() - start)
-        p99 = max(float(row["p99_latency_ms"]) for report in reports for row in csv.DictReader(report.splitlines()))
-        print(f"{clients} clients per store: {rate:.0f} commands per second, p99 {p99} ms")
-        assert stores[0].client.getdel(f"rate:{clients}") == b"%d" % (count * len(stores))
 
 
 def full_cache(stack: ExitStack, sidecar: str) -> None:
@@ -128,7 +107,7 @@ def churn(stack: ExitStack, sidecar: str) -> None:
     assert max(peaks[5:]) < 1.2 * max(peaks[:5]), "memory keeps growing"
 
 
-MEASUREMENTS = {function.__name__: function for function in (cpu, latency, conditional, hot_key, full_cache, churn)}
+MEASUREMENTS = {function.__name__: function for function in (cpu, conditional, full_cache, churn)}
 for measurement in sys.argv[2:]:
     with ExitStack() as processes:
         MEASUREMENTS[measurement](processes, sys.argv[1])
