@@ -194,7 +194,7 @@ func replaceOldestPod(group *stores.Group) (longest time.Duration, err error) {
 	}
 	time.Sleep(*duration / 10)
 	if err = group.Remove(oldest); err == nil {
-		_, err = group.Add()
+		_, err = group.Add(true)
 	}
 	time.Sleep(*duration / 5)
 	cancel()

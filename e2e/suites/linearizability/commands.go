@@ -260,6 +260,11 @@ func (e *execution) expire(key, option, amount, condition string) bool {
 		at := time.Unix(0, int64(duration)).Sub(e.history.started)
 		deadline = span{at, at}
 	}
+	for _, d := range e.history.disturbances {
+		if d.overlaps(e.now.earliest, deadline.latest+transit) {
+			deadline.latest += d.transit
+		}
+	}
 	if !value.exists() || !e.meets(condition, value, deadline) {
 		return false
 	}

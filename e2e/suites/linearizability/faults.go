@@ -83,6 +83,10 @@ func recordStores(o options, seed uint64) (*history, error) {
 	}
 	time.Sleep(calm)
 	err = f.inject(c)
+	if err == nil && len(h.disturbances) > 0 && c.random.IntN(3) == 0 {
+		// What the first fault has left behind may matter only in a second one.
+		err = pick(c.random, faults[1:]).inject(c)
+	}
 	time.Sleep(calm)
 	for _, a := range c.applications {
 		a.cancel()
@@ -128,12 +132,15 @@ func (c *cluster) rollOut() error {
 
 func (c *cluster) addReplacement(old *stores.Pod) error {
 	c.history.note("the replacement of pod %d starts", old.Number)
-	pod, err := c.group.Add()
-	if err == nil {
-		c.history.note("pod %d is ready", pod.Number)
-		c.startClients(pod)
+	pod, err := c.group.Add(c.random.IntN(2) == 0)
+	if err != nil {
+		return err
 	}
-	return err
+	c.history.note("pod %d is ready", pod.Number)
+	c.startClients(pod)
+	time.Sleep(c.between(0, 500*time.Millisecond))
+	c.history.note("all pods list pod %d", pod.Number)
+	return c.group.Publish(c.group.Pods...)
 }
 
 // remove stops the clients first, as Kubernetes stops an application before its sidecar.
@@ -146,7 +153,7 @@ func (c *cluster) remove(pod *stores.Pod) error {
 }
 
 func (c *cluster) kill() error {
-	return c.disturb("is killed", func(pod *stores.Pod) error {
+	return c.disturb("is killed", 0, func(pod *stores.Pod) error {
 		pod.Kill()
 		time.Sleep(c.between(0, 2*time.Second))
 		c.history.note("pod %d restarts", pod.Number)
@@ -157,8 +164,7 @@ func (c *cluster) kill() error {
 func (c *cluster) freeze() error {
 	duration := c.between(200*time.Millisecond, 4*time.Second)
 	// What was sent to the pod is in transit until it thaws.
-	c.history.transit += duration
-	return c.disturb("is frozen", func(pod *stores.Pod) error {
+	return c.disturb("is frozen", duration, func(pod *stores.Pod) error {
 		process := pod.Process.Command.Process
 		err := process.Signal(syscall.SIGSTOP)
 		time.Sleep(duration)
@@ -168,8 +174,7 @@ func (c *cluster) freeze() error {
 
 func (c *cluster) slowDown() error {
 	lateness := c.between(100*time.Millisecond, 800*time.Millisecond)
-	c.history.transit += lateness
-	return c.disturb(fmt.Sprintf("is %.0f ms away", milliseconds(lateness)), func(pod *stores.Pod) error {
+	return c.disturb(fmt.Sprintf("is %.0f ms away", milliseconds(lateness)), lateness, func(pod *stores.Pod) error {
 		c.lateness[pod.Number].Store(int64(lateness))
 		time.Sleep(c.between(3*time.Second, 5*time.Second))
 		c.lateness[pod.Number].Store(0)
@@ -178,7 +183,7 @@ func (c *cluster) slowDown() error {
 }
 
 // disturb applies a fault to one pod, which is mostly the primary, and waits for that pod to recover.
-func (c *cluster) disturb(description string, apply func(*stores.Pod) error) error {
+func (c *cluster) disturb(description string, transit time.Duration, apply func(*stores.Pod) error) error {
 	pod := pick(c.random, c.group.Pods)
 	primary := slices.IndexFunc(c.group.Pods, (*stores.Pod).IsPrimary)
 	if c.random.IntN(2) == 0 && primary >= 0 {
@@ -189,7 +194,7 @@ func (c *cluster) disturb(description string, apply func(*stores.Pod) error) err
 	err := apply(pod)
 	c.history.note("the fault has ended")
 	time.Sleep(recovery)
-	c.history.disturbances = append(c.history.disturbances, disturbance{pod.Number, start, c.history.now()})
+	c.history.disturbances = append(c.history.disturbances, disturbance{pod.Number, start, c.history.now(), transit})
 	return err
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -36,6 +37,8 @@ type operation struct {
 type disturbance struct {
 	pod        int
 	start, end time.Duration
+	// transit is the further time for which a key's TTL can be on its way to that pod.
+	transit time.Duration
 }
 
 type history struct {
@@ -79,8 +82,7 @@ func (h *history) summary() string {
 	var longest time.Duration
 	for _, o := range h.operations {
 		counts[o.outcome]++
-		isVictim := len(h.disturbances) > 0 && h.disturbances[0].pod == o.pod
-		if !isVictim {
+		if !slices.ContainsFunc(h.disturbances, func(d disturbance) bool { return d.pod == o.pod }) {
 			longest = max(longest, o.returned-o.called)
 		}
 	}

@@ -55,7 +55,7 @@ func StartGroup(sidecar string, size int, delay func(from, to *Pod) time.Duratio
 	for range size {
 		g.addPod()
 	}
-	err = errors.Join(os.WriteFile(g.keyFile(), []byte(rand.Text()+rand.Text()), 0o600), g.publishMembers())
+	err = errors.Join(os.WriteFile(g.keyFile(), []byte(rand.Text()+rand.Text()), 0o600), g.Publish(g.Pods...))
 	if err == nil {
 		err = g.Start(g.Pods...)
 	}
@@ -66,10 +66,15 @@ func StartGroup(sidecar string, size int, delay func(from, to *Pod) time.Duratio
 	return g, nil
 }
 
-// Add starts a further store, and waits until it is ready.
-func (g *Group) Add() (*Pod, error) {
+// Add starts a further store, and waits until it is ready. Unless `isListed` is true, the others do not discover it
+// before the next call of Publish.
+func (g *Group) Add(isListed bool) (*Pod, error) {
 	pod := g.addPod()
-	if err := g.publishMembers(); err != nil {
+	informed := []*Pod{pod}
+	if isListed {
+		informed = g.Pods
+	}
+	if err := g.Publish(informed...); err != nil {
 		return nil, err
 	}
 	return pod, g.Start(pod)
@@ -90,7 +95,7 @@ func (g *Group) Remove(pod *Pod) error {
 	}
 	pod.Kill()
 	g.Pods = slices.DeleteFunc(slices.Clone(g.Pods), func(member *Pod) bool { return member == pod })
-	return g.publishMembers()
+	return g.Publish(g.Pods...)
 }
 
 // Start starts or restarts stores without data, and waits until they are ready.
@@ -144,8 +149,9 @@ func (g *Group) addPod() *Pod {
 	return pod
 }
 
-func (g *Group) publishMembers() error {
-	for _, pod := range g.Pods {
+// Publish gives stores the current list of members.
+func (g *Group) Publish(pods ...*Pod) error {
+	for _, pod := range pods {
 		var peers []string
 		for _, member := range g.Pods {
 			address, err := g.route(pod, member)
