@@ -24,6 +24,7 @@ COMMANDS = [
     "EXPIREAT <key> 1<condition>",
     "MSET <key> <value> <key>",
     "ECHO <value>",
+    "GETRANGE <key> <offset> <offset>",
     *(f"{name} <key> <field> <value>" for name in ["HSET", "HMSET", "HSETNX", "HINCRBY"]),
     *(f"{name} <key> <field>" for name in ["HGET", "HEXISTS", "HDEL"]),
     "HMGET <key> <field> <field>",
@@ -37,6 +38,7 @@ COMMANDS = [
 CHOICES = {
     "key": ["a", "b", "c", "a:1", "a*", "ключ"],
     "value": ["0", "1", "-7", "42", "", "text", "01", "+1", "-0", "1.5", str(2**63 - 1), str(-(2**63)), "x" * 3000],
+    "offset": ["0", "1", "3", "-1", "-2", "5000", "x"],
     "database": ["0", "0", "1", "15"],
     "field": ["x", "y", "поле"],
     "option": ["", " NX", " xx", " GET", " KEEPTTL", " NOPE"],

@@ -84,6 +84,10 @@ impl HybridClock {
         latest.max(ahead)
     }
 
+    pub(crate) fn last_timestamp(&self) -> Timestamp {
+        self.last_timestamp
+    }
+
     /// Returns how many milliseconds this clock is ahead of the wall clock.
     pub(crate) fn millis_ahead_of_wall_clock(&self, now: Now) -> u64 {
         self.peek(now).as_millis().saturating_sub(now.wall_millis)

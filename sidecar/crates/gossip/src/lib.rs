@@ -6,9 +6,11 @@
 //! change and [`Node::tick`] at the time given by [`Node::next_tick`]. It reports connection events through
 //! [`Node::on_connected`], [`Node::on_connect_failed`], [`Node::on_received`], [`Node::set_unsent_bytes`] and
 //! [`Node::on_disconnected`]. After each call it drains [`Node::poll_output`] and performs the requested I/O.
-//! Reads and writes are plain method calls. No call blocks or takes more than a few milliseconds.
+//! Reads and writes are plain method calls, and none blocks. Writes that need one order across the group go
+//! through [`Node::submit`], [`Node::execute_requests`] and [`Node::poll_reply`].
 
 mod clock;
+mod collection;
 mod counter;
 pub mod database;
 mod node;
@@ -20,6 +22,7 @@ mod version;
 mod wire;
 
 pub use clock::{Now, Timestamp};
+pub use collection::{Generation, MemberId};
 pub use counter::parse_integer;
 #[cfg(test)]
 use counter::share_count;
@@ -28,14 +31,14 @@ pub(crate) use node::MAX_KEY_LEN;
 use node::Timings;
 pub use node::{
     ChangeSet, CloseReason, Completeness, ConnectFailure, ConnectionId, KeyChange, KeyInfo, KeyPage,
-    MAX_ACK_DELAY, MAX_VALUE_LEN, Node, NodeCounters, NodeOutput, NodeSettings, NodeStatus, Readiness,
-    Replicas, RevisionTooOld, Shortage, Shortages, TURN_REQUEST_INTERVAL, Turn, VersionedValue, WaitProgress,
-    WriteCondition, WriteError, WriteReceipt, WriteWait,
+    MAX_VALUE_LEN, Node, NodeCounters, NodeOutput, NodeSettings, NodeStatus, OrderError, Readiness, Replicas,
+    RequestId, RevisionTooOld, Shortage, Shortages, VersionedValue, WaitProgress, WatchToken, WriteCondition,
+    WriteError, WriteReceipt, WriteWait,
 };
 pub use snapshot::{
     JournalWriter, SkippedEntries, SnapshotBlock, SnapshotError, SnapshotOutdated, SnapshotReader,
     SnapshotWriter,
 };
-pub use store::PinnedValue;
+pub use store::{GenerationSize, PinnedValue};
 pub use version::{ParseVersionError, Version};
-pub use wire::MAX_TURN_KEYS;
+pub use wire::encode::build_keep_alive_frame;

@@ -11,6 +11,7 @@ pub mod files;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod journal;
+mod keep_alive;
 mod local;
 mod logins;
 mod metrics;
@@ -26,7 +27,6 @@ mod snapshotter;
 mod status;
 mod store;
 mod thread;
-mod turn;
 mod watchers;
 
 pub use api::ListenerBackends;

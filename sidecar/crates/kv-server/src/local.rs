@@ -2,15 +2,16 @@
 
 use std::{
     cell::{Cell, RefCell, RefMut},
+    collections::HashMap,
     path::Path,
     sync::Arc,
     time::Duration,
 };
 
-use gossip::{Node, NodeSettings, Now, WaitProgress, WriteWait};
+use gossip::{Node, NodeSettings, Now, OrderError, RequestId, WaitProgress, WriteWait};
 use sidecar_base::{clock::since_epoch, release_free_memory};
 use tokio::{
-    sync::Notify,
+    sync::{Notify, oneshot},
     time::{Instant, sleep_until},
 };
 
@@ -29,6 +30,8 @@ use super::{
 /// would wait for a second, in which a busy store frees many times its size.
 const RELEASE_STEP_BYTES: u64 = 8 << 20;
 
+type ReplySender = oneshot::Sender<Result<Vec<u8>, OrderError>>;
+
 pub(super) struct LocalStore {
     node: RefCell<Node>,
     settings: RefCell<NodeSettings>,
@@ -41,6 +44,10 @@ pub(super) struct LocalStore {
     /// Notified after every change to the node.
     changed: Notify,
     watchers: Watchers,
+    /// The clients that wait for the primary.
+    reply_senders: RefCell<HashMap<RequestId, ReplySender>>,
+    /// Notified when the node, as the primary, has a request to execute.
+    request_arrived: Notify,
     /// When the node's next tick is scheduled.
     next_tick: Cell<Duration>,
     /// Notified when the node needs a tick earlier than scheduled.
@@ -77,6 +84,8 @@ impl LocalStore {
             started_at: start,
             changed: Notify::new(),
             watchers: Watchers::default(),
+            reply_senders: RefCell::default(),
+            request_arrived: Notify::new(),
             next_tick: Cell::new(Duration::MAX),
             tick_rescheduled: Notify::new(),
             discarded_at_release: Cell::new(0),
@@ -114,6 +123,7 @@ impl LocalStore {
     /// not ready. Without a directory, the old data stays in memory.
     pub(super) async fn replace_node(&self, settings: NodeSettings, directory: Option<&SnapshotDir>) {
         let now = self.now();
+        self.abandon_requests(now);
         if directory.is_none() && self.settings.borrow().group != settings.group {
             self.swap_group(&settings);
         }
@@ -144,6 +154,7 @@ impl LocalStore {
             };
         match replacement {
             Ok(node) => {
+                self.abandon_requests(self.now());
                 *self.node() = node;
                 self.settings.replace(settings);
             }
@@ -152,6 +163,12 @@ impl LocalStore {
             }
         }
         self.on_node_changed();
+    }
+
+    /// Fails the requests of a node that is about to be replaced.
+    fn abandon_requests(&self, now: Now) {
+        self.node().leave_order(now);
+        self.reply_senders.take();
     }
 
     /// Sets the current group's data aside, and takes up that of the new group if it was set aside earlier.
@@ -195,10 +212,42 @@ impl LocalStore {
         self.journal.record_deletions(&mut self.node(), now);
         self.changed.notify_waiters();
         self.watchers.notify(&self.node());
+        self.dispatch_requests_and_replies();
         if self.node().next_tick() < self.next_tick.get() {
             self.tick_rescheduled.notify_one();
         }
         self.release_discarded_memory();
+    }
+
+    fn dispatch_requests_and_replies(&self) {
+        let mut node = self.node();
+        while let Some((id, result)) = node.poll_reply() {
+            // The client may be gone.
+            drop(self.reply_senders.borrow_mut().remove(&id).map(|sender| sender.send(result)));
+        }
+        if node.has_request() {
+            self.request_arrived.notify_one();
+        }
+    }
+
+    /// Lets the primary execute a request, and returns its reply. The node bounds the wait.
+    pub(super) async fn submit(
+        &self,
+        request: Vec<u8>,
+        waits_for_peers: bool,
+    ) -> Result<Vec<u8>, OrderError> {
+        let (sender, receiver) = oneshot::channel();
+        let id = self.node().submit(self.now(), request, waits_for_peers);
+        self.reply_senders.borrow_mut().insert(id, sender);
+        self.dispatch_requests_and_replies();
+        self.tick_rescheduled.notify_one();
+        receiver.await.unwrap_or(Err(OrderError::Unknown { primary: None }))
+    }
+
+    pub(super) async fn wait_for_request(&self) {
+        while !self.node().has_request() {
+            self.request_arrived.notified().await;
+        }
     }
 
     fn release_discarded_memory(&self) {
@@ -245,6 +294,10 @@ impl LocalStore {
         let status = node.status(self.now());
         self.evict_previous_group(status.value_bytes);
         let published = KvStatus::new(&self.settings.borrow(), node.revision(), &status);
+        let was_skipped = |peer: &&_| self.stats.status().peers.skipped.contains(peer);
+        for peer in published.peers.skipped.iter().filter(|peer| !was_skipped(peer)) {
+            tracing::warn!(%peer, "writes no longer wait for a peer that is frozen, overloaded or cut off");
+        }
         self.stats.publish(published, status.counters, status.shortages);
     }
 

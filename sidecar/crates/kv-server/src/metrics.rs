@@ -21,7 +21,13 @@ use prometheus_client::{
 use sidecar_base::clock::since_epoch;
 use sidecar_core::telemetry::series::{self, MetricValue};
 
-use super::{call_errors::CallError, problems::StoreProblems, status::KvStatus};
+use super::{
+    call_errors::{CallError, Fault},
+    problems::StoreProblems,
+    status::KvStatus,
+};
+
+const MAX_FORWARDED_FAULTS: usize = 4096;
 
 /// The type of a client request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +62,8 @@ pub(super) struct StoreStats {
     /// The last published status, refreshed every second.
     status: ArcSwap<KvStatus>,
     pub(super) problems: Mutex<StoreProblems>,
+    /// Collects the faults of a request that the primary is executing.
+    forwarded_faults: Mutex<Option<Vec<Fault>>>,
     counters: ArcSwap<NodeCounters>,
 }
 
@@ -70,7 +78,34 @@ impl StoreStats {
     }
 
     pub(super) fn record_error(&self, error: CallError) {
-        self.problems.lock().errors.record(error);
+        self.record_fault(Fault::Error { error, subject: None });
+    }
+
+    pub(super) fn record_fault(&self, fault: Fault) {
+        if let Some(faults) = &mut *self.forwarded_faults.lock() {
+            // A script can fail without end.
+            return faults.extend(Some(fault).filter(|_| faults.len() < MAX_FORWARDED_FAULTS));
+        }
+        match fault {
+            Fault::Full => self.record_rejected_write(),
+            Fault::Refused { command, subject } => self.problems.lock().record_refusal(&command, subject),
+            Fault::Error { error, subject } => self.problems.lock().errors.record(error, subject),
+        }
+    }
+
+    /// Returns the faults of a request instead of recording them, because they belong to the store of its client.
+    pub(super) fn encode_faults_of(&self, execute: impl FnOnce()) -> Vec<u8> {
+        *self.forwarded_faults.lock() = Some(Vec::new());
+        execute();
+        let faults = self.forwarded_faults.lock().take().filter(|faults| !faults.is_empty());
+        faults.and_then(|faults| serde_json::to_vec(&faults).ok()).unwrap_or_default()
+    }
+
+    pub(super) fn record_encoded_faults(&self, faults: &[u8]) {
+        if !faults.is_empty() {
+            let faults: Vec<Fault> = serde_json::from_slice(faults).unwrap_or_default();
+            faults.into_iter().for_each(|fault| self.record_fault(fault));
+        }
     }
 
     pub(super) fn record_cross_origin_rejection(&self) {

@@ -45,8 +45,8 @@ pub(super) struct StoreProblems {
     failing: Option<SidecarProblem>,
     /// The problem, and the end of its grace period.
     isolation: Option<(SidecarProblem, Instant)>,
-    /// When each kind of Redis command was last refused.
-    refusals: BTreeMap<&'static str, Instant>,
+    /// When each kind of Redis command was last refused, and for which key.
+    refusals: BTreeMap<String, (Instant, Option<String>)>,
 }
 
 impl StoreProblems {
@@ -119,16 +119,20 @@ impl StoreProblems {
         self.isolation = Some((SidecarProblem { severity, ..problem }, due_at));
     }
 
-    pub(super) fn record_refusal(&mut self, command: &'static str) {
-        let previous = self.refusals.insert(command, Instant::now());
-        if previous.is_none_or(|time| time.elapsed() >= REFUSAL_DURATION) {
+    pub(super) fn record_refusal(&mut self, command: &str, subject: Option<String>) {
+        let previous = self.refusals.insert(command.to_owned(), (Instant::now(), subject));
+        if previous.is_none_or(|(time, _)| time.elapsed() >= REFUSAL_DURATION) {
             tracing::warn!(command, "refused a Redis command; its client may ignore the error");
         }
     }
 
     fn refusal_problem(&self) -> Option<SidecarProblem> {
-        let recent = self.refusals.iter().filter(|(_, time)| time.elapsed() < REFUSAL_DURATION);
-        let commands: Vec<&str> = recent.map(|(command, _)| *command).collect();
+        let recent = self.refusals.iter().filter(|(_, (time, _))| time.elapsed() < REFUSAL_DURATION);
+        let commands = recent.map(|(command, (_, subject))| match subject {
+            Some(subject) => format!("{command} for {subject}"),
+            None => command.clone(),
+        });
+        let commands: Vec<String> = commands.collect();
         (!commands.is_empty()).then(|| {
             let message = format!(
                 "the key-value store has refused Redis commands ({}), and libraries that ignore the error may \
@@ -202,9 +206,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn refused_command_is_named_until_it_stops() {
         let mut problems = StoreProblems::default();
-        problems.record_refusal("sadd");
+        problems.record_refusal("sadd", None);
         advance(REFUSAL_DURATION / 2).await;
-        problems.record_refusal("lpush");
+        problems.record_refusal("lpush", None);
         for expected in ["(lpush, sadd)", "(lpush)"] {
             assert!(problems.lasting()[0].message.contains(expected), "{problems:?}");
             advance(REFUSAL_DURATION / 2).await;

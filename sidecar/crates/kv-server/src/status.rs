@@ -1,7 +1,7 @@
 //! The store's status. It feeds the metrics, and is served as JSON by `GET /status` and printed as a table by
 //! `sidecar kv status`.
 
-use std::fmt;
+use std::{fmt, net::SocketAddr};
 
 use crds::diagnosis::SidecarProblem;
 use gossip::{NodeSettings, Readiness};
@@ -46,6 +46,12 @@ pub struct PeerStatus {
     /// Seconds by which the peer group's logical clock is ahead of this store's wall clock. A few seconds are
     /// normal after a restart. More means that some store had a wrong clock.
     pub clock_lead_seconds: f64,
+    /// The store that orders writes: `this store`, or its address if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub primary: Option<String>,
+    /// The peers for which this store, as the primary, no longer waits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<SocketAddr>,
 }
 
 /// Whether the store has caught up with its group.
@@ -79,6 +85,11 @@ impl KvStatus {
                 agreeing: node.agreement_ratio,
                 clock_skew_seconds: node.max_clock_skew_ms as f64 / 1_000.0,
                 clock_lead_seconds: node.clock_lead_ms as f64 / 1_000.0,
+                primary: match node.primary {
+                    None if node.is_primary => Some("this store".to_owned()),
+                    address => address.map(|address| address.to_string()),
+                },
+                skipped: node.skipped_followers.clone(),
             },
             staleness_seconds: node.staleness.map(|staleness| staleness.as_secs_f64()),
             unshared_writes: node.unreplicated_writes,
@@ -138,7 +149,8 @@ impl fmt::Display for KvStatus {
         if self.tombstone_bytes > 0 {
             writeln!(f, "deleted   {} bytes of tombstones", self.tombstone_bytes)?;
         }
-        let PeerStatus { known, connected, agreeing, clock_skew_seconds, clock_lead_seconds } = self.peers;
+        let PeerStatus { known, connected, agreeing, clock_skew_seconds, clock_lead_seconds, .. } =
+            self.peers;
         if known == 0 && connected == 0 {
             return Ok(());
         }
@@ -149,6 +161,12 @@ impl fmt::Display for KvStatus {
                 "peers     {known} known, {connected} connected, {:.0} % of them with the same data",
                 agreeing * 100.0
             )?,
+        }
+        if let Some(primary) = &self.peers.primary {
+            writeln!(f, "primary   {primary}")?;
+        }
+        for peer in &self.peers.skipped {
+            writeln!(f, "skipped   {peer} is late, so writes do not wait for it")?;
         }
         if let Some(seconds) = self.staleness_seconds {
             writeln!(f, "compared  {seconds:.0} s ago")?;

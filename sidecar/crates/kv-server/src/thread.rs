@@ -22,8 +22,10 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    ListenerBackends, api,
+    ListenerBackends,
+    api::{self, redis::ServerState},
     directory::SnapshotDir,
+    keep_alive::KeepAlive,
     local::LocalStore,
     peers::{PeerManager, TcpNetwork},
     prefix_values::{self, PrefixValues},
@@ -158,9 +160,24 @@ pub(super) async fn run(
     let _lifecycle_task = AbortOnDropHandle::new(spawn_local(thread.run(lifecycle_rx)));
     let _readiness_task =
         AbortOnDropHandle::new(spawn_local(publish_readiness(Rc::clone(&local), readiness)));
+    let (redis, _executor_task) = start_executor(&local, &peers);
     while let Some(command) = commands.recv().await {
-        handle_command(&local, &peers, &lifecycle_tx, command);
+        handle_command(&local, &peers, &redis, &lifecycle_tx, command);
     }
+}
+
+/// Starts the task that executes requests while this store is the primary, and returns the state that it shares with
+/// the Redis port.
+fn start_executor(
+    local: &Rc<LocalStore>,
+    peers: &Rc<PeerManager>,
+) -> (Rc<ServerState>, AbortOnDropHandle<()>) {
+    let busy_peers = Rc::clone(peers);
+    let redis = Rc::new(ServerState::new(KeepAlive::new(move || busy_peers.send_keep_alive())));
+    let peers = Rc::clone(peers);
+    let executor =
+        api::execute_requests(Rc::clone(local), Rc::clone(&redis), move || peers.process_outputs());
+    (redis, AbortOnDropHandle::new(spawn_local(executor)))
 }
 
 /// Runs the node's timers. The status is published along with them, which saves an idle store a wakeup.
@@ -189,13 +206,14 @@ async fn run_timers(local: Rc<LocalStore>, peers: Rc<PeerManager>) {
 fn handle_command(
     local: &Rc<LocalStore>,
     peers: &Rc<PeerManager>,
+    redis: &Rc<ServerState>,
     lifecycle_tx: &mpsc::UnboundedSender<LifecycleCommand>,
     command: StoreCommand,
 ) {
     match command {
         StoreCommand::Lifecycle(change) => drop(lifecycle_tx.send(change)),
         StoreCommand::ServeClients(protocol, queue, connections) => {
-            drop(spawn_local(api::run(Rc::clone(local), protocol, queue, connections)));
+            drop(spawn_local(api::run(Rc::clone(local), Rc::clone(redis), protocol, queue, connections)));
         }
         StoreCommand::AcceptPeers(queue) => drop(spawn_local(Rc::clone(peers).accept(queue))),
         StoreCommand::SetBackends(listeners) => drop(local.listener_backends.replace(listeners)),
@@ -354,9 +372,11 @@ async fn replicate_and_snapshot(
         }
     };
     let replication = async {
-        if local.node().status(local.now()).members > 0 {
+        let status = local.node().status(local.now());
+        if status.members > 0 || status.is_primary && status.connected_peers > 0 {
             leave(&mut local.node(), local.now());
             local.on_node_changed();
+            local.wake_for_output(&local.node());
             local.wait_for(|node| node.is_leave_complete().then_some(())).await;
         }
     };

@@ -48,7 +48,6 @@ impl Node {
         else {
             return;
         };
-        self.replication.awaited_since.remove(&peer);
         for (id, timestamp) in local_writes {
             self.store.acknowledge(*id, *timestamp);
             self.replication.record_ack(*timestamp, peer);
@@ -66,7 +65,6 @@ impl Node {
         replicated_up_to: Timestamp,
     ) {
         self.replication.record_round(now.monotonic, peer, peer_clock, received_up_to, replicated_up_to);
-        self.replication.awaited_since.remove(&peer);
         self.counters.last_round_at = Some(now.monotonic);
     }
 
@@ -74,7 +72,6 @@ impl Node {
     pub(super) fn prune_peers(&mut self, now: Now) {
         let connected: Vec<u64> =
             self.connections.values().filter_map(|connection| connection.peer_boot_id).collect();
-        self.turns.prune_peers(&connected, self.tombstone_collector.clock_before_watermark_lag());
         self.replication.prune_peers(now.monotonic, self.timings.absence_timeout, &connected);
     }
 }

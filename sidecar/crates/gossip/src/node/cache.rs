@@ -65,11 +65,6 @@ impl Caches {
         self.horizons[usize::from(database)]
     }
 
-    pub(super) fn horizon_keys(&self) -> impl Iterator<Item = Box<[u8]>> {
-        let databases = (0..DATABASE_COUNT).filter(|number| self.horizon(*number) > Timestamp::default());
-        databases.map(|number| horizon_key(number).into())
-    }
-
     /// Returns whether the horizon has risen.
     pub(super) fn raise_horizon(&mut self, database: u8, horizon: Timestamp) -> bool {
         let is_higher = horizon > self.horizon(database);

@@ -78,7 +78,7 @@ impl Node {
     }
 
     #[inline]
-    fn write_value(
+    pub(super) fn write_value(
         &mut self,
         now: Now,
         key: &[u8],
@@ -243,8 +243,10 @@ impl Node {
         (ids.into_iter().map(|id| self.store.entry(id).key), next.map_or(0, |hash| hash.div_ceil(1 << 16)))
     }
 
+    /// Counts the keys that have a value, which excludes the members of collections.
     pub fn key_count(&self) -> usize {
-        self.store.value_count()
+        let collections = self.store.generations.0.values();
+        self.store.value_count() - collections.map(|size| size.members + size.removed_members).sum::<usize>()
     }
 
     /// Returns a counter that increases with every local or replicated change. It is only meaningful for this

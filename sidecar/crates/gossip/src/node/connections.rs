@@ -42,6 +42,14 @@ pub(super) struct PeerConnection {
     pub(super) clock_skew_ms: i64,
     /// The last round that the peer initiated.
     pub(super) inbound_round: Option<InboundRound>,
+    /// Whether the peer's release has a primary.
+    pub(super) supports_order: bool,
+    /// When a ping was sent, unless something has arrived since. These times are on the clock of the order's timeouts.
+    pub(super) unanswered_since: Option<Duration>,
+    pub(super) next_ping_at: Duration,
+    pub(super) round_trip: Duration,
+    /// The start of a long request or reply.
+    pub(super) fragments: Vec<u8>,
     /// Unacknowledged pushes: the request ID of each, and the local writes that it carried.
     pending_pushes: VecDeque<(u64, Vec<(EntryId, Timestamp)>)>,
     reader: FrameReader,
@@ -77,6 +85,11 @@ impl PeerConnection {
             peer_root_digest: None,
             clock_skew_ms: 0,
             inbound_round: None,
+            supports_order: false,
+            unanswered_since: None,
+            next_ping_at: Duration::ZERO,
+            round_trip: Duration::ZERO,
+            fragments: Vec::new(),
             pending_pushes: VecDeque::new(),
             reader: FrameReader::default(),
             unsent_bytes: 0,
@@ -87,6 +100,7 @@ impl PeerConnection {
     pub(super) fn receive(&mut self, now: Duration, bytes: &[u8]) {
         self.reader.push(bytes);
         self.last_received_at = now;
+        self.unanswered_since = None;
     }
 
     /// Returns the next complete frame that was received.
@@ -95,7 +109,7 @@ impl PeerConnection {
     }
 
     pub(super) fn partial_frame_bytes(&self) -> usize {
-        self.reader.buffered_bytes()
+        self.reader.buffered_bytes() + self.fragments.len()
     }
 
     pub(super) fn unsent_bytes(&self) -> usize {

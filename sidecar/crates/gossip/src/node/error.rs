@@ -31,7 +31,9 @@ pub enum WriteError {
     NotAnInteger,
     #[error("increment or decrement would overflow")]
     Overflow,
-    #[error("the value ends with the 16 bytes that mark the store's counters; encode it differently")]
+    #[error(
+        "the value ends with the 16 bytes that mark the store's counters or hashes; encode it differently"
+    )]
     ReservedValue,
     #[error("precondition failed; read the key again before retrying")]
     ConditionFailed {

@@ -16,6 +16,10 @@ const EVICTION_STEPS: usize = 16;
 type Victim = (Timestamp, u8, u32);
 
 impl Node {
+    pub fn has_caches(&self) -> bool {
+        self.caches.is_any_declared()
+    }
+
     /// Sets the databases from which this node evicts when it needs room.
     pub fn set_cache_databases(&mut self, databases: &[u8]) {
         self.caches.declare(databases);
@@ -23,9 +27,7 @@ impl Node {
 
     /// Evicts until a client's write of `bytes` fits, if possible. This invalidates entry IDs.
     pub(super) fn make_room(&mut self, now: Now, bytes: usize) {
-        if self.caches.is_any_declared() {
-            self.make_room_within(now, bytes, self.client_value_limit());
-        }
+        self.make_room_within(now, bytes, self.client_value_limit());
     }
 
     /// Makes room for a peer's entry, and returns what to merge in its place, if anything.
@@ -35,10 +37,11 @@ impl Node {
         item: &WireEntry<'a>,
     ) -> Option<WireEntry<'a>> {
         self.apply_changed_horizons(now);
-        if self.caches.is_any_declared() {
-            let bytes = item.value.map_or(0, |value| Self::max_entry_bytes(item.key, value));
-            self.make_room_within(now, bytes, self.settings.max_size);
+        if self.is_dropped_member(item.key) {
+            return None;
         }
+        let bytes = item.value.map_or(0, |value| Self::max_entry_bytes(item.key, value));
+        self.make_room_within(now, bytes, self.settings.max_size);
         if !self.caches.is_evicted(item.key, item.timestamp, item.ttl.is_some()) {
             return Some(*item);
         }
@@ -48,7 +51,7 @@ impl Node {
 
     /// Deletes a cached value whose replacement was rejected. Applications ignore such errors, and would keep
     /// reading the outdated value.
-    pub(super) fn invalidate_cached_value(&mut self, now: Now, key: &[u8]) {
+    pub fn invalidate_cached_value(&mut self, now: Now, key: &[u8]) {
         let current = self.store.find(key);
         let has_ttl = current.is_some_and(|id| self.expiry.lease(id).is_some());
         if key.len() <= MAX_KEY_LEN && self.caches.evicting_database(key, has_ttl).is_some() {
@@ -76,6 +79,10 @@ impl Node {
     }
 
     fn make_room_within(&mut self, now: Now, bytes: usize, limit: usize) {
+        self.drop_orphans_for_room(now, bytes, limit);
+        if !self.caches.is_any_declared() {
+            return;
+        }
         self.apply_changed_horizons(now);
         let needed = self.value_bytes() + bytes;
         if needed > limit && self.caches.may_have_values {
@@ -84,11 +91,16 @@ impl Node {
             let values =
                 declared.flat_map(|number| self.evictable_values(number).map(move |id| (number, id)));
             let victims = values.map(|(number, id)| {
-                (self.store.entry(id).version.timestamp, number, self.value_size_with_overhead(id) as u32)
+                (
+                    self.store.entry(id).version.timestamp,
+                    number,
+                    u32::try_from(self.evicted_size(id)).unwrap_or(u32::MAX),
+                )
             });
             let victims: Vec<Victim> = victims.collect();
             self.caches.may_have_values = !victims.is_empty();
             self.evict_oldest(now, victims, needed - target);
+            self.drop_orphans_for_room(now, bytes, target);
         }
         let tombstone_share = self.tombstone_soft_limit() / 4;
         if self.caches.max_tombstone_bytes > tombstone_share {

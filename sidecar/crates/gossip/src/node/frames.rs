@@ -37,6 +37,7 @@ impl Node {
     /// Reports that a connection attempt to `address` failed.
     pub fn on_connect_failed(&mut self, now: Now, address: SocketAddr, failure: ConnectFailure) {
         self.members.record_failure(address, now.monotonic, failure);
+        self.advance_order(now);
     }
 
     /// Reports that a connection was closed by the peer or lost.
@@ -47,10 +48,14 @@ impl Node {
         if let (Some(address), None) = (closed.dialed_address, closed.peer_boot_id) {
             self.members.record_failure(address, now.monotonic, ConnectFailure::Rejected);
         }
+        self.advance_order_clock(now);
+        self.forget_order_connection(now, connection);
+        self.advance_order(now);
     }
 
     /// Processes bytes received on a connection. They need not align with frame boundaries.
     pub fn on_received(&mut self, now: Now, connection: ConnectionId, bytes: &[u8]) {
+        self.advance_order_clock(now);
         if let Some(peer_connection) = self.connections.get_mut(&connection) {
             peer_connection.receive(now.monotonic, bytes);
         }
@@ -58,17 +63,22 @@ impl Node {
         while let Some(peer_connection) = self.connections.get_mut(&connection) {
             match peer_connection.next_frame() {
                 Ok(Some(frame)) => self.handle_frame(now, connection, frame),
-                Ok(None) => return,
-                Err(reason) => return self.close(now, connection, reason),
+                Ok(None) => break,
+                Err(reason) => self.close(now, connection, reason),
             }
         }
+        self.advance_order(now);
     }
 
     /// Reports how many bytes are still buffered for sending on a connection. Call this whenever the amount
     /// changes significantly, so that the node can apply backpressure to slow peers.
     pub fn set_unsent_bytes(&mut self, now: Now, connection: ConnectionId, bytes: usize) {
         if let Some(peer_connection) = self.connections.get_mut(&connection) {
+            let was_writable = peer_connection.is_writable();
             peer_connection.set_unsent_byte_count(bytes);
+            if !was_writable {
+                self.advance_order(now);
+            }
         }
         while !self.is_congested()
             && let Some((id, frame)) =
@@ -131,6 +141,18 @@ impl Node {
         if !matches!(frame, Some(Frame::Hello(_))) {
             self.clock.observe(now, clock);
         }
+        let revision = self.revision();
+        let is_repair = matches!(
+            frame,
+            Some(Frame::Upload { .. } | Frame::FetchReply { .. } | Frame::CompareDigestsReply { .. })
+        );
+        self.dispatch_frame(now, id, clock, frame);
+        if is_repair && self.revision() != revision {
+            self.record_repair();
+        }
+    }
+
+    fn dispatch_frame(&mut self, now: Now, id: ConnectionId, clock: Timestamp, frame: Option<Frame<'_>>) {
         match frame {
             None => self.counters.unknown_frames += 1,
             Some(Frame::Hello(hello)) => self.handle_hello(now, id, clock, &hello),
@@ -148,9 +170,10 @@ impl Node {
                 self.handle_finish_round(now, id, request_id, watermark)
             }
             Some(Frame::Push { request_id, entries }) => self.handle_push(now, id, request_id, &entries),
-            Some(Frame::TurnRequest(request)) => self.handle_turn_request(now, id, request),
-            Some(Frame::TurnReply(reply)) => self.handle_turn_reply(now, id, &reply),
-            Some(Frame::TurnRelease(release)) => self.handle_turn_release(now, id, &release),
+            Some(Frame::Order(term, message)) => self.handle_order_message(now, id, term, message),
+            Some(Frame::TurnRequest { request_id, turn }) => {
+                self.send(id, encode::build_turn_grant_frame(clock, request_id, turn))
+            }
             Some(Frame::ShareOffer(offer)) => self.handle_share_offer(now, id, offer),
             Some(Frame::ShareClaim { request_id, held_count, synced_at }) => {
                 self.handle_share_claim(now, id, request_id, held_count, synced_at)
@@ -158,7 +181,7 @@ impl Node {
             Some(Frame::ShareGrant { request_id, share_ids }) => {
                 self.handle_share_grant(now, id, request_id, &share_ids)
             }
-            Some(Frame::PushAck { request_id }) => self.handle_push_ack(id, request_id),
+            Some(Frame::PushAck { request_id }) => self.handle_push_ack(now, id, request_id),
             Some(Frame::StartRoundReply { request_id, info, root_and_child_digests: root }) => {
                 self.handle_start_round_reply(now, id, clock, request_id, info, root)
             }
@@ -191,6 +214,7 @@ impl Node {
         let is_self = hello.boot_id == self.settings.boot_id;
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.share_offer.get_or_insert_default();
+        connection.supports_order = newest_common_version >= wire::FIRST_VERSION_WITH_ORDER;
         let is_first_hello = connection.peer_boot_id.replace(hello.boot_id).is_none();
         if let Some(address) = connection.dialed_address
             && let Some(previous_boot_id) = self.members.record_hello(address, hello.boot_id, is_self)
@@ -205,8 +229,7 @@ impl Node {
         }
         // Only trust the peer's clock once it has proven that it belongs to the group.
         self.clock.observe(now, clock);
-        // The peer may have been cut off, and have decided without this node.
-        self.agreement.forget(hello.boot_id);
+        self.greet_for_order(now, id);
         self.offer_share_ids_on(now, id);
         if is_first_hello && self.startup.is_pending() {
             self.rounds.expedite_next_round(now.monotonic);
@@ -240,5 +263,6 @@ impl Node {
             self.members.record_failure(address, now.monotonic, failure);
         }
         self.outputs.push_back(NodeOutput::Close { connection, reason });
+        self.forget_order_connection(now, connection);
     }
 }

@@ -8,8 +8,9 @@ const HANDOFF_PEER_COUNT: usize = 3;
 
 impl Node {
     /// Starts leaving the group: syncs with each peer in turn until [`Node::is_leave_complete`] returns
-    /// `true`. Call it again to also hand off writes made since the last call.
+    /// `true`. Call it again to also hand off writes made since the last call. A primary hands over.
     pub fn leave(&mut self, now: Now) {
+        self.stop_leading(now);
         if self.unreplicated_write_count() > 0 {
             self.leave_started_at = Some(self.clock.read(now));
             self.rounds.schedule_next_round(now.monotonic);
@@ -27,6 +28,7 @@ impl Node {
         let handed_off = peers.iter().filter(|peer| self.has_handed_off_writes_to(Some(**peer))).count();
         self.unreplicated_write_count() == 0
             && !self.is_handover_pending()
+            && !self.is_succession_pending()
             && (self.leave_started_at.is_none() || handed_off >= peers.len().min(HANDOFF_PEER_COUNT))
     }
 

@@ -165,6 +165,10 @@ impl Membership {
         self.states.get(&address)
     }
 
+    pub(super) fn address_of(&self, boot_id: u64) -> Option<SocketAddr> {
+        self.states.iter().find(|(_, member)| member.boot_id == Some(boot_id)).map(|(address, _)| *address)
+    }
+
     pub(super) fn get_mut(&mut self, address: SocketAddr) -> Option<&mut MemberState> {
         self.states.get_mut(&address)
     }

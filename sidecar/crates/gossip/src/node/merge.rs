@@ -92,6 +92,7 @@ impl Node {
         value: &[u8],
         ttl: Option<Ttl>,
     ) -> EntryId {
+        self.record_undo(current, key, version);
         let ttl = ttl.filter(|_| !version.is_tombstone());
         let renewed = ttl.and_then(|ttl| self.original_write_if_renewal(current, value, ttl));
         // A TTL renewal keeps the client-visible version of the write that first stored the value. Prefer the
@@ -106,6 +107,7 @@ impl Node {
         }
         if version.is_tombstone() {
             self.deletions.record_deletion(key, version, false);
+            current.into_iter().for_each(|id| self.record_removal(id));
         }
         if let Some(id) = current {
             if let Some(lease) = lease.filter(|lease| self.expiry.entry_outlives_lease(id, *lease)) {

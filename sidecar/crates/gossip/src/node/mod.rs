@@ -21,6 +21,7 @@ mod expired;
 mod expiry;
 mod folding;
 mod frames;
+mod generations;
 mod handover;
 mod initiator;
 mod journal;
@@ -28,8 +29,8 @@ mod leave;
 mod local;
 mod members;
 mod merge;
+mod order;
 mod output;
-mod owners;
 mod peer_mode;
 mod push;
 mod readiness;
@@ -47,9 +48,8 @@ mod tests;
 mod timers;
 mod timings;
 mod ttl;
-mod turn_table;
-mod turns;
 mod waiting;
+mod watch;
 mod watermark;
 mod write_wait;
 
@@ -57,9 +57,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use self::{
     cache::Caches, connections::PeerConnection, continuity::DataRetention, deletions::DeletionLog,
-    expired::RecentlyExpired, expiry::ExpiryIndex, folding::Folding, handover::ShareIds, members::Membership,
-    owners::Agreement, push::PushQueue, replication::ReplicationTracker, rest::Rest, round::RoundScheduler,
-    standalone::PeerMode, status::StartupState, turn_table::TurnTable, watermark::TombstoneCollector,
+    expired::RecentlyExpired, expiry::ExpiryIndex, folding::Folding, generations::Orphans,
+    handover::ShareIds, members::Membership, order::Order, push::PushQueue, replication::ReplicationTracker,
+    rest::Rest, round::RoundScheduler, standalone::PeerMode, status::StartupState, watch::Removals,
+    watermark::TombstoneCollector,
 };
 pub use self::{
     capacity::{Shortage, Shortages},
@@ -67,11 +68,12 @@ pub use self::{
     local::{
         ChangeSet, KeyChange, KeyInfo, KeyPage, RevisionTooOld, VersionedValue, WriteCondition, WriteReceipt,
     },
+    order::{OrderError, RequestId},
     output::{CloseReason, ConnectFailure, ConnectionId, NodeOutput},
     settings::{MAX_VALUE_LEN, NodeSettings},
     status::{Completeness, NodeCounters, NodeStatus, Readiness},
-    turn_table::{TURN_REQUEST_INTERVAL, Turn},
-    write_wait::{MAX_ACK_DELAY, Replicas, WaitProgress, WriteWait},
+    watch::WatchToken,
+    write_wait::{Replicas, WaitProgress, WriteWait},
 };
 pub(crate) use self::{settings::MAX_KEY_LEN, timings::Timings};
 use crate::{
@@ -91,6 +93,8 @@ pub struct Node {
     data_retention: DataRetention,
     deletions: DeletionLog,
     caches: Caches,
+    orphans: Orphans,
+    removals: Removals,
     pub(crate) tombstone_collector: TombstoneCollector,
 
     peer_mode: PeerMode,
@@ -102,8 +106,7 @@ pub struct Node {
     last_request_id: u64,
     rounds: RoundScheduler,
     rest: Rest,
-    turns: TurnTable,
-    agreement: Agreement,
+    order: Order,
     pub(crate) share_ids: ShareIds,
     folding: Folding,
 
@@ -134,6 +137,8 @@ impl Node {
             data_retention: DataRetention::new(now),
             deletions: DeletionLog::default(),
             caches: Caches::default(),
+            orphans: Orphans::default(),
+            removals: Removals::default(),
             settings,
             peer_mode: PeerMode::Unknown,
             members: Membership::new(timings.connection_rotation_interval),
@@ -142,8 +147,7 @@ impl Node {
             push_queue: PushQueue::default(),
             outputs: VecDeque::new(),
             last_request_id: 0,
-            turns: TurnTable::default(),
-            agreement: Agreement::default(),
+            order: Order::default(),
             share_ids: ShareIds::default(),
             folding: Folding::default(),
             rest: Rest::default(),

@@ -78,6 +78,7 @@ impl Node {
 
     pub(super) fn remove_without_tombstone(&mut self, id: EntryId) {
         self.history.record_change(self.store.entry(id).key);
+        self.record_removal(id);
         self.expiry.clear(id);
         self.store.remove(id);
     }

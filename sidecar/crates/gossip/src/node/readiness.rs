@@ -30,10 +30,14 @@ impl Node {
         // If there are two connections to a peer, count the one on which the peer reported being synced.
         peers.sort_unstable_by(|one, other| other.cmp(one));
         peers.dedup_by_key(|(peer, _)| *peer);
+        let (is_primary, primary, skipped_followers) = self.order_status();
         NodeStatus {
+            is_primary,
+            primary,
+            skipped_followers,
             readiness: self.readiness(),
             shortages: self.shortages,
-            keys: self.store.value_count(),
+            keys: self.key_count(),
             tombstones: self.store.tombstone_count(),
             value_bytes: self.value_bytes(),
             tombstone_bytes: self.store.tombstone_bytes() + self.recently_expired.bytes(),

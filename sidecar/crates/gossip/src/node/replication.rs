@@ -47,8 +47,6 @@ pub(super) struct ReplicationTracker {
     /// The timestamp and arrival time of each entry that arrived long after it was written, typically after a
     /// partition. Other nodes may already reject entries of that age, so this node may have the only copy.
     late_arrivals: BTreeMap<EntryId, (Timestamp, Duration)>,
-    /// Since when clients have waited for each peer without any acknowledgment from it.
-    pub(super) awaited_since: BTreeMap<u64, Duration>,
 }
 
 impl ReplicationTracker {
@@ -172,7 +170,6 @@ impl ReplicationTracker {
 
     /// Drops disconnected peers that have not completed a round within `absence_timeout`.
     pub(super) fn prune_peers(&mut self, now: Duration, absence_timeout: Duration, connected: &[u64]) {
-        self.awaited_since.retain(|boot_id, _| connected.contains(boot_id));
         self.peers.retain(|boot_id, peer| {
             now < peer.last_round_at + absence_timeout || connected.contains(boot_id)
         });

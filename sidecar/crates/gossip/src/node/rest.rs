@@ -17,8 +17,6 @@ pub(super) struct Rest {
     unchanged_since: Option<(DataState, Duration)>,
     /// The number of connections at the last tick.
     connection_count: usize,
-    /// Turns may change no data, but need rounds before they can leave out peers.
-    last_turn_at: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,12 +24,6 @@ struct DataState {
     revision: u64,
     root_digest: Digest,
     shortages: Shortages,
-}
-
-impl Rest {
-    pub(super) fn record_turn(&mut self, now: Duration) {
-        self.last_turn_at = now;
-    }
 }
 
 impl Node {
@@ -51,8 +43,7 @@ impl Node {
         }
         let (_, since) = *self.rest.unchanged_since.get_or_insert((state, now.monotonic));
         self.rest.connection_count = self.connections.len();
-        let can_rest = now.monotonic
-            >= since.max(self.rest.last_turn_at) + QUIET_REPLY_TIMEOUTS * self.timings.reply_timeout
+        let can_rest = now.monotonic >= since + QUIET_REPLY_TIMEOUTS * self.timings.reply_timeout
             && self.rounds.active_connection().is_none()
             && self.connections.values().all(|connection| connection.awaiting_reply_since.is_none())
             && self.is_settled();
@@ -92,7 +83,7 @@ impl Node {
             && self.tombstone_collector.collection().is_none()
             && self.recently_expired.sealed.is_none()
             && self.folding.is_idle()
-            && self.turns.is_idle()
+            && self.next_order_tick().is_none()
     }
 
     fn data_state(&self) -> DataState {

@@ -27,6 +27,11 @@ impl Node {
     /// Queues an entry to be pushed to peers. A peer that delivered the entry is skipped.
     pub(super) fn enqueue_push(&mut self, now: Now, id: EntryId, source: PushSource) {
         let entry = self.store.entry(id);
+        if let PushSource::Local(requested_at) = source
+            && self.order.effects.record_write(id, entry.version, requested_at)
+        {
+            return;
+        }
         let digits = (self.members.peer_count() + 1).checked_ilog10().unwrap_or_default() + 1;
         let pushes_left = if entry.value.len() > MAX_RETRANSMIT_VALUE_LEN { 1 } else { digits };
         let sender = match source {
@@ -150,9 +155,12 @@ impl Node {
         }
     }
 
-    pub(super) fn handle_push_ack(&mut self, id: ConnectionId, request_id: u64) {
-        if let Some(local_writes) =
-            self.connections.get_mut(&id).and_then(|connection| connection.take_acknowledged_push(request_id))
+    pub(super) fn handle_push_ack(&mut self, now: Now, id: ConnectionId, request_id: u64) {
+        if !self.handle_legacy_ack(now, id, request_id)
+            && let Some(local_writes) = self
+                .connections
+                .get_mut(&id)
+                .and_then(|connection| connection.take_acknowledged_push(request_id))
         {
             self.record_acks(id, &local_writes);
         }

@@ -1,6 +1,6 @@
 //! Node status: readiness, convergence with the group, and counters.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use super::{
     capacity::Shortages,
@@ -174,6 +174,11 @@ pub struct NodeStatus {
     pub clock_lead_ms: u64,
     /// Number of local writes that no peer is known to have.
     pub unreplicated_writes: usize,
+    pub is_primary: bool,
+    /// The primary that this node follows, if its address is known.
+    pub primary: Option<SocketAddr>,
+    /// The followers for which this node, as the primary, does not wait.
+    pub skipped_followers: Vec<SocketAddr>,
     pub shortages: Shortages,
     pub counters: NodeCounters,
 }

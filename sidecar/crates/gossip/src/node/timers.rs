@@ -14,6 +14,8 @@ use crate::{clock::Now, wire::encode};
 /// dead peer whose send buffer is too full for a liveness probe.
 const IDLE_TIMEOUT_MULTIPLIER: u32 = 12;
 
+const MAX_EXPIRATIONS_PER_TICK: usize = 1000;
+
 impl Node {
     /// Sets the member list, which may include this node. Set `may_be_incomplete` if the list may omit
     /// members, as static addresses can. Any node that connects then also counts as a member.
@@ -40,7 +42,7 @@ impl Node {
         {
             return Duration::ZERO;
         }
-        [self.push_queue.next_flush(), self.expiry.next_deadline()]
+        [self.push_queue.next_flush(), self.expiry.next_deadline(), self.next_order_tick()]
             .into_iter()
             .flatten()
             .fold(self.next_round_at(), Duration::min)
@@ -58,7 +60,8 @@ impl Node {
             self.collect_tombstones();
         }
         self.apply_changed_horizons(now);
-        self.expire_values(now);
+        self.advance_order(now);
+        self.expire_some_values(now, MAX_EXPIRATIONS_PER_TICK);
         for (key, tombstone) in self.recently_expired.take_overdue() {
             self.keep_tombstone(&key, tombstone);
         }
@@ -75,7 +78,7 @@ impl Node {
             self.store.prune_pins();
             self.review_handover(now);
             self.advance_folding(now);
-            self.turns.expire_grants(now.monotonic, self.clock.read(now), &self.replication);
+            self.review_orphans(now);
             let is_resting = self.try_rest(now);
             if self.rounds.can_begin_round()
                 && let Some(connection) = self.pick_round_connection(now)
@@ -177,6 +180,7 @@ impl Node {
         let candidates = self.connections.iter().filter(|(id, connection)| {
             connection.dialed_address.is_some()
                 && Some(**id) != active
+                && !self.carries_order(**id)
                 && connection.peer_boot_id.is_some_and(|peer| can_close(self, peer))
         });
         if let Some((id, _)) = candidates.min_by_key(|(_, connection)| connection.connected_at) {

@@ -16,8 +16,6 @@ const MAX_RENEWAL_STEP: u64 = 1 << 14;
 /// Expired values get tombstones unless the peers confirm them within this many rounds, plus two per connection.
 const MAX_ROUNDS_TO_CONFIRM_EXPIRY: u32 = 60;
 
-const MAX_EXPIRATIONS_PER_TICK: usize = 1000;
-
 impl Node {
     /// Replaces the TTL of an entry that holds `value`. `requested_at` identifies the renewal in acknowledgments.
     pub(super) fn renew(
@@ -69,9 +67,13 @@ impl Node {
             && value.is_some_and(|value| (value.version.timestamp, value.version.boot_id) == origin)
     }
 
-    /// Deletes values whose TTL has elapsed.
+    /// Deletes all values whose TTL has elapsed. Call this before serving a client, because ticks can lag behind.
     pub fn expire_values(&mut self, now: Now) {
-        for _ in 0..MAX_EXPIRATIONS_PER_TICK {
+        self.expire_some_values(now, usize::MAX);
+    }
+
+    pub(super) fn expire_some_values(&mut self, now: Now, max_count: usize) {
+        for _ in 0..max_count {
             let Some(id) = self.expiry.first_expired(now) else { return };
             let entry = self.store.entry(id);
             let key = entry.key.to_vec();

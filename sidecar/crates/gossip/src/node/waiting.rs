@@ -8,15 +8,11 @@ use std::{
 
 use super::{
     Node,
-    capacity::value_size_with_overhead,
     output::NodeOutput,
     rumors::{MAX_RETRANSMIT_VALUE_LEN, PUSH_FANOUT},
-    write_wait::{MAX_ACK_DELAY, Replicas, WaitProgress, WriteWait},
+    write_wait::{Replicas, WaitProgress, WriteWait},
 };
-use crate::{clock::Now, store::EntryId, wire::EntryBatch};
-
-/// Size of the entries that [`Node::wait_for_keys`] sends at a time.
-const MAX_AWAITED_BYTES: usize = 128 * 1024;
+use crate::{clock::Now, wire::EntryBatch};
 
 const MAX_CONCURRENT_DIALS: usize = 64;
 
@@ -26,29 +22,25 @@ impl Node {
         self.members.addresses().is_none() || self.members.peer_count() > 0 || !self.connections.is_empty()
     }
 
-    /// Removes a batch from `keys`, and starts a wait until the reachable peers have their current entries.
-    pub fn wait_for_keys(&mut self, now: Now, keys: &mut Vec<Box<[u8]>>) -> WriteWait {
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        while bytes < MAX_AWAITED_BYTES
-            && let Some(key) = keys.pop()
-        {
-            let value = self.store.find_value(&key).map(|id| self.store.entry(id).value);
-            bytes += value_size_with_overhead(&key, value.unwrap_or_default());
-            batch.push(key);
-        }
-        // A peer may still have an older value of a key that was evicted here.
-        if self.caches.is_any_declared() && batch.iter().any(|key| self.store.find(key).is_none()) {
-            batch.extend(self.caches.horizon_keys());
-        }
+    /// Returns whether a connected peer has a release without a primary and without collections.
+    pub fn has_legacy_peer(&self) -> bool {
+        self.connections
+            .values()
+            .any(|connection| connection.peer_boot_id.is_some() && !connection.supports_order)
+    }
+
+    /// Starts a wait until `replicas` have the current entry of `key`, whichever node has written it.
+    pub fn wait_for_key(&mut self, now: Now, key: &[u8], replicas: Replicas) -> WriteWait {
         let timestamp = self.clock.next_timestamp(now);
         self.replication.record_write(timestamp);
+        let pushes = BTreeMap::new();
         WriteWait {
-            keys: batch,
+            key: key.into(),
+            is_gossiped: false,
             timestamp,
-            replicas: Replicas::Reachable,
+            replicas,
             started_at: now.monotonic,
-            pushes: BTreeMap::new(),
+            pushes,
         }
     }
 
@@ -64,33 +56,23 @@ impl Node {
             Replicas::AtLeast(count) => {
                 let pending = count.saturating_sub(confirmed);
                 // For a small count, the usual push reaches enough peers.
-                if pending > 0 && count > PUSH_FANOUT {
+                if pending > 0 && (count > PUSH_FANOUT || !wait.is_gossiped) {
                     self.push_directly(now, wait, &lacking);
                     if pending > lacking.len() {
-                        self.dial_other_members(now, wait.started_at, wait.replicas, is_reached);
+                        self.dial_other_members(now, wait.started_at, None, is_reached);
                     }
                 }
                 WaitProgress { confirmed, pending, unreachable: 0 }
             }
-            Replicas::All | Replicas::Reachable => {
+            Replicas::All => {
                 self.push_directly(now, wait, &lacking);
-                let others = self.dial_other_members(now, wait.started_at, wait.replicas, is_reached);
-                let mut progress = WaitProgress { confirmed, ..others };
-                self.replication.awaited_since.retain(|peer, _| !holders.contains(peer));
-                for peer in lacking {
-                    let since = *self.replication.awaited_since.entry(peer).or_insert(now.monotonic);
-                    if wait.replicas == Replicas::Reachable && now.monotonic >= since + MAX_ACK_DELAY {
-                        progress.unreachable += 1;
-                    } else {
-                        progress.pending += 1;
-                    }
-                }
-                progress
+                let others = self.dial_other_members(now, wait.started_at, None, is_reached);
+                WaitProgress { confirmed, pending: others.pending + lacking.len(), ..others }
             }
         }
     }
 
-    /// Pushes the current entry of each awaited key, which is the write or a newer one, to each of `peers`.
+    /// Pushes the current entry of the awaited key, which is the write or a newer one, to each of `peers`.
     fn push_directly(&mut self, now: Now, wait: &mut WriteWait, peers: &BTreeSet<u64>) {
         for peer in peers {
             let is_in_flight = wait.pushes.get(peer).is_some_and(|(id, sent_at)| {
@@ -101,31 +83,24 @@ impl Node {
                 .iter()
                 .find(|(_, connection)| connection.peer_boot_id == Some(*peer) && connection.is_writable());
             let Some((&id, _)) = usable.filter(|_| !is_in_flight) else { continue };
-            let entries: Vec<EntryId> = wait.keys.iter().filter_map(|key| self.store.find(key)).collect();
-            let bytes: usize = entries.iter().map(|entry| self.store.entry(*entry).value.len()).sum();
-            let Some(&last) = entries.last() else { return };
-            if bytes > MAX_RETRANSMIT_VALUE_LEN && self.is_congested() {
+            let Some(entry) = self.store.find(&wait.key) else { return };
+            if self.store.entry(entry).value.len() > MAX_RETRANSMIT_VALUE_LEN && self.is_congested() {
                 return;
             }
             let mut batch = EntryBatch::default();
-            for entry in entries {
-                if !batch.push(self.wire_entry(now, entry)) {
-                    self.send_push(now, id, &std::mem::take(&mut batch), Vec::new());
-                    batch.push(self.wire_entry(now, entry));
-                }
-            }
-            // A connection delivers frames in order, so the last acknowledgment covers them all.
-            self.send_push(now, id, &batch, vec![(last, wait.timestamp)]);
+            batch.push(self.wire_entry(now, entry));
+            self.send_push(now, id, &batch, vec![(entry, wait.timestamp)]);
             wait.pushes.insert(*peer, (id, now.monotonic));
         }
     }
 
     /// Dials and counts the members that are not reached yet, and may have been running when the wait started.
+    /// With `patience`, a member counts as unreachable after one failure, or once a dial has taken that long.
     pub(super) fn dial_other_members(
         &mut self,
         now: Now,
         started_at: Duration,
-        replicas: Replicas,
+        patience: Option<Duration>,
         is_reached: impl Fn(u64) -> bool,
     ) -> WaitProgress {
         let mut progress = WaitProgress::default();
@@ -147,9 +122,10 @@ impl Node {
                     progress.unreachable += 1
                 }
                 Some(member)
-                    if replicas == Replicas::Reachable
-                        && (member.is_unresponsive(now.monotonic, MAX_ACK_DELAY)
-                            || self.is_hello_overdue(now, *address)) =>
+                    if patience.is_some_and(|patience| {
+                        member.is_unresponsive(now.monotonic, patience)
+                            || self.is_hello_overdue(now, *address, patience)
+                    }) =>
                 {
                     progress.unreachable += 1
                 }
@@ -161,10 +137,9 @@ impl Node {
         progress
     }
 
-    fn is_hello_overdue(&self, now: Now, address: SocketAddr) -> bool {
+    fn is_hello_overdue(&self, now: Now, address: SocketAddr, patience: Duration) -> bool {
         self.connections.values().any(|connection| {
-            connection.dialed_address == Some(address)
-                && now.monotonic >= connection.connected_at + MAX_ACK_DELAY
+            connection.dialed_address == Some(address) && now.monotonic >= connection.connected_at + patience
         })
     }
 

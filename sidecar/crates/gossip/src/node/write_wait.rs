@@ -5,23 +5,20 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{local::WriteReceipt, output::ConnectionId};
 use crate::clock::{Now, Timestamp};
 
-/// A peer that has kept writers waiting for this long no longer counts as [`Replicas::Reachable`].
-pub const MAX_ACK_DELAY: Duration = Duration::from_secs(1);
-
 /// The peers that a client waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replicas {
     AtLeast(usize),
     /// Every member that may be running. One that starts later syncs before it answers clients.
     All,
-    /// Like `All`, but a member that stops responding delays writes only once.
-    Reachable,
 }
 
 /// Pass this to [`Node::advance_wait`](super::Node::advance_wait). Dropping it ends the wait.
 #[derive(Debug)]
 pub struct WriteWait {
-    pub(super) keys: Vec<Box<[u8]>>,
+    pub(super) key: Box<[u8]>,
+    /// Whether gossip carries the write to a few peers anyway.
+    pub(super) is_gossiped: bool,
     pub(super) timestamp: Timestamp,
     pub(super) replicas: Replicas,
     pub(super) started_at: Duration,
@@ -32,7 +29,8 @@ pub struct WriteWait {
 impl WriteWait {
     pub fn new(now: Now, key: &[u8], receipt: WriteReceipt, replicas: Replicas) -> Self {
         Self {
-            keys: vec![key.into()],
+            key: key.into(),
+            is_gossiped: true,
             timestamp: receipt.version.timestamp,
             replicas,
             started_at: now.monotonic,

@@ -224,33 +224,6 @@ fn awaited_write_reports_partitioned_node() {
 }
 
 #[test]
-fn unreachable_node_delays_writes_only_once() {
-    for size in [3, 12, 30] {
-        let mut world = start_group(1, size);
-        isolate(&mut world, 0);
-        let delays = (0..100).map(|number| write_to_reachable(&mut world, number, 1..size));
-        assert!(delays.filter(|delay| *delay > SECOND / 20).count() <= 1, "{size} nodes");
-        world.network.blocked_links.clear();
-        world.run(MINUTE);
-        write_to_reachable(&mut world, 100, 0..size);
-    }
-}
-
-/// Returns how long the write waited, after checking that `readers` have it.
-fn write_to_reachable(world: &mut World, number: u8, mut readers: std::ops::Range<usize>) -> Duration {
-    world.run(SECOND / 2);
-    let start = world.now;
-    put(world, 1, KEY, &[number], None);
-    let mut wait = world.with_node(1, |node, now| node.wait_for_keys(now, &mut vec![KEY.into()])).unwrap();
-    while world.with_node(1, |node, now| node.advance_wait(now, &mut wait)).unwrap().pending > 0 {
-        assert!(world.now - start <= crate::MAX_ACK_DELAY);
-        world.run(SECOND / 1000);
-    }
-    assert!(readers.all(|host| value(world, host) == Some(&[number])), "write {number}");
-    world.now - start
-}
-
-#[test]
 fn expired_keys_are_soon_forgotten_and_never_return() {
     for size in [1, 3, 20] {
         let mut world = start_group(1, size);

@@ -29,10 +29,12 @@ pub(crate) enum Invariant {
     GiverKeepsIdInUse,
     /// Sealed shares are folded only after rounds with every member.
     FoldWaitsForMembers,
-    /// A turn also asks the peers that hold a grant for its keys, or whose release is missing.
-    RivalsAreAsked,
-    /// A node asks every peer again when the possible owners change.
-    NewViewEndsAgreement,
+    /// A new primary first fetches the effects that a follower has and it lacks.
+    SuccessorCollectsEffects,
+    /// A primary that has been replaced takes back the effects that its followers have not acknowledged.
+    DeposedPrimaryUndoesEffects,
+    /// After a pause, a primary executes nothing until a follower has confirmed its term.
+    PausedPrimaryConfirmsTerm,
 }
 
 thread_local! {

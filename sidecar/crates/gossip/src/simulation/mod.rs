@@ -5,13 +5,14 @@ mod caches;
 mod collection;
 mod counters;
 mod faults;
+mod generations;
 mod guarantees;
 mod invariant;
 mod oracle;
+mod order;
 mod propagation;
 mod rest;
 mod rollouts;
-mod turns;
 mod world;
 
 use self::faults::Workload;

@@ -17,7 +17,8 @@ const START_WALL_MILLIS: u64 = 1_800_000_000_000;
 const HELLO_FRAME_KIND: u8 = 1;
 /// The frame kind that starts an anti-entropy round.
 const START_ROUND_FRAME_KIND: u8 = 2;
-const TURN_FRAME_KINDS: [u8; 3] = [13, 14, 18];
+/// The offset in a `Hello` frame of the newest protocol version.
+const NEWEST_VERSION_OFFSET: usize = 14;
 
 /// 10.0.0.0. A host's address is this plus its index.
 const BASE_ADDRESS: u32 = 0x0a00_0000;
@@ -46,6 +47,10 @@ pub(crate) struct Host {
     pub(crate) address: SocketAddr,
     /// Offset of the host's wall clock from the true time, in milliseconds.
     pub(crate) clock_skew_ms: i64,
+    /// Added to the latency of each frame from or to this host.
+    pub(crate) extra_latency: Duration,
+    /// Until then, the host neither handles events nor sends its output.
+    pub(crate) frozen_until: Duration,
     next_tick_at: Duration,
 }
 
@@ -69,7 +74,8 @@ pub(crate) struct Network {
     pub(crate) dropped_frame_kind: Option<u8>,
     pub(crate) sent_bytes: u64,
     pub(crate) sent_frames: u64,
-    pub(crate) sent_turn_frames: u64,
+    /// A host that has only the protocol version without a primary in common with the others.
+    pub(crate) legacy_host: Option<usize>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,7 +104,14 @@ impl World {
     pub(crate) fn add_host(&mut self, clock_skew_ms: i64) -> usize {
         let index = self.hosts.len();
         let address = SocketAddr::from((Ipv4Addr::from(BASE_ADDRESS + index as u32), 7070));
-        self.hosts.push(Host { node: None, address, clock_skew_ms, next_tick_at: Duration::MAX });
+        self.hosts.push(Host {
+            node: None,
+            address,
+            clock_skew_ms,
+            extra_latency: Duration::ZERO,
+            frozen_until: Duration::ZERO,
+            next_tick_at: Duration::MAX,
+        });
         index
     }
 
@@ -135,6 +148,16 @@ impl World {
         self.hosts[host].node.take()
     }
 
+    pub(crate) fn freeze(&mut self, host: usize, duration: Duration) {
+        self.hosts[host].frozen_until = self.now + duration;
+        self.hosts[host].next_tick_at = self.now + duration;
+        self.schedule(duration, Event::Tick(host));
+    }
+
+    pub(crate) fn is_running(&self, host: usize) -> bool {
+        self.hosts[host].node.is_some() && self.now >= self.hosts[host].frozen_until
+    }
+
     /// Calls `action` on a host's node, then processes the node's outputs. Returns `None` if the host is
     /// stopped.
     pub(crate) fn with_node<T>(
@@ -165,6 +188,17 @@ impl World {
     }
 
     fn handle_event(&mut self, event: Event) {
+        let hosts = match event {
+            Event::Tick(host) => [Some(host), None],
+            Event::Connected { from, to } => [Some(from), Some(to)],
+            Event::Frame { endpoint, .. } | Event::Closed(endpoint) => {
+                [self.host_by_endpoint[endpoint.0 as usize], None]
+            }
+        };
+        let thawed_at = hosts.into_iter().flatten().map(|host| self.hosts[host].frozen_until).max();
+        if let Some(time) = thawed_at.filter(|time| *time > self.now) {
+            return self.schedule(time - self.now, event);
+        }
         match event {
             Event::Tick(host) => {
                 if self.hosts[host].next_tick_at <= self.now {
@@ -203,6 +237,9 @@ impl World {
     }
 
     fn process_outputs(&mut self, host: usize) {
+        if !self.is_running(host) {
+            return;
+        }
         let now = self.clock(host).monotonic;
         while let Some(output) = self.hosts[host].node.as_mut().and_then(Node::poll_output) {
             match output {
@@ -225,13 +262,12 @@ impl World {
         }
     }
 
-    fn transmit(&mut self, from: usize, connection: ConnectionId, bytes: Vec<u8>) {
+    fn transmit(&mut self, from: usize, connection: ConnectionId, mut bytes: Vec<u8>) {
         // Simulated send buffers empty instantly.
         let now = self.clock(from);
         self.hosts[from].node.iter_mut().for_each(|node| node.set_unsent_bytes(now, connection, 0));
         self.network.sent_bytes += bytes.len() as u64;
         self.network.sent_frames += 1;
-        self.network.sent_turn_frames += u64::from(TURN_FRAME_KINDS.contains(&bytes[4]));
         let endpoint = ConnectionId(connection.0 ^ 1);
         let Some(to) = self.host_by_endpoint[endpoint.0 as usize] else { return };
         let chance = |rng: &mut fastrand::Rng, permille| permille > 0 && rng.u32(..1000) < permille;
@@ -242,6 +278,11 @@ impl World {
         {
             return;
         }
+        if bytes[4] == HELLO_FRAME_KIND
+            && self.network.legacy_host.is_some_and(|host| host == from || host == to)
+        {
+            bytes[NEWEST_VERSION_OFFSET] = 5;
+        }
         let should_corrupt = self.network.corrupting_host == Some(from) && bytes[4] != HELLO_FRAME_KIND;
         let bytes: Arc<[u8]> =
             if should_corrupt { corrupt_frame(&mut self.rng, bytes) } else { bytes }.into();
@@ -249,7 +290,8 @@ impl World {
             let delay = self.random_latency() * 50;
             self.schedule(delay, Event::Frame { endpoint, bytes: bytes.clone() });
         }
-        let mut arrival = self.now + self.random_latency();
+        let mut arrival =
+            self.now + self.random_latency() + self.hosts[from].extra_latency + self.hosts[to].extra_latency;
         if chance(&mut self.rng, self.network.stall_permille) {
             arrival += Duration::from_secs(self.rng.u64(..60));
         } else if chance(&mut self.rng, self.network.reorder_permille) {

@@ -8,6 +8,7 @@
 //! A key has either one value or one tombstone, never both.
 
 mod digest;
+mod generations;
 mod history;
 mod key_index;
 mod log;
@@ -20,7 +21,6 @@ mod trie;
 
 use std::collections::BTreeMap;
 
-pub use self::pins::PinnedValue;
 pub(crate) use self::{
     digest::{Digest, Digester},
     history::ChangeHistory,
@@ -28,7 +28,9 @@ pub(crate) use self::{
     tombstones::tombstone_size_with_overhead,
     trie::{HashPrefix, SubtreeSummary},
 };
+pub use self::{generations::GenerationSize, pins::PinnedValue};
 use self::{
+    generations::Generations,
     key_index::KeyIndex,
     pins::Pins,
     slots::SlotArena,
@@ -82,6 +84,7 @@ pub(crate) struct Store {
     value_trie: DigestTrie,
     tombstones: BTreeMap<TimeWindow, TombstoneWindow>,
     digester: Digester,
+    pub(crate) generations: Generations,
     /// Total size of values, their keys and per-entry overhead.
     value_bytes: usize,
     /// Whether all tombstones are for keys that never existed on another node.
@@ -107,6 +110,7 @@ impl Store {
             value_trie: DigestTrie::new(),
             tombstones: BTreeMap::new(),
             digester: Digester::new(digest_key),
+            generations: Generations::default(),
             value_bytes: 0,
             all_tombstones_local_only: false,
         }
@@ -298,6 +302,8 @@ impl Store {
                 self.value_bytes = self.value_bytes - old_value.len() + value.len();
                 self.value_trie.update(&self.slots[id], version, &self.digester);
                 if old_value != value {
+                    self.generations.count(key, value, 1);
+                    self.generations.count(key, old_value, -1);
                     self.pins.preserve(id, old_value);
                     self.slots.set_value(id, key, value);
                 }
@@ -321,6 +327,7 @@ impl Store {
         let id = self.slots.insert(key, key_hash, version, value);
         self.key_index.insert(id, &self.slots);
         self.add_to_trie(id);
+        self.generations.count(key, value, 1);
         EntryId::Value(id)
     }
 
@@ -330,7 +337,9 @@ impl Store {
             EntryId::Value(id) => {
                 self.remove_from_trie(id);
                 self.key_index.remove(id, &self.slots);
-                self.pins.preserve(id, self.slots.value(id));
+                let (key, value) = self.slots.key_and_value(id);
+                self.generations.count(key, value, -1);
+                self.pins.preserve(id, value);
                 self.slots.remove(id);
             }
             EntryId::Tombstone { key_hash, timestamp } => {

@@ -6,7 +6,7 @@ use super::{
     entries::EntryBatch,
     frame::{DigestQuery, Hello, LowWatermark, NodeInfo, kind, write_child_digests},
     handover::ShareOffer,
-    turns::{TurnAnswer, TurnRequest},
+    order::{OrderMessage, Term},
 };
 use crate::{clock::Timestamp, store::Digest, version::Version};
 
@@ -126,50 +126,32 @@ pub(crate) fn build_push_ack_frame(clock: Timestamp, request_id: u64) -> Vec<u8>
     finish_frame(start_frame_with_id(kind::PUSH_ACK, clock, request_id))
 }
 
-pub(crate) fn build_turn_request_frame(clock: Timestamp, request: &TurnRequest) -> Vec<u8> {
-    let mut frame = start_frame_with_id(kind::TURN_REQUEST, clock, request.turn_age.as_millis() as u64);
-    frame.put_u64_le(request.turn.0);
-    frame.put_varint(request.keys.len() as u64);
-    for (key_hash, version) in &request.keys {
-        for field in [*key_hash, version.timestamp.0, version.boot_id, version.content_hash] {
-            frame.put_u64_le(field);
-        }
-    }
-    frame.put_u64_le(request.view);
+/// Like [`build_push_frame`], for entries that are already encoded.
+pub(crate) fn build_encoded_push_frame(clock: Timestamp, request_id: u64, entries: &[u8]) -> Vec<u8> {
+    let mut frame = start_frame_with_id(kind::PUSH, clock, request_id);
+    frame.extend_from_slice(entries);
     finish_frame(frame)
 }
 
-pub(crate) fn build_turn_reply_frame(
-    clock: Timestamp,
-    request: &TurnRequest,
-    answer: &TurnAnswer,
-    entries: &EntryBatch,
-) -> Vec<u8> {
-    let mut frame = start_frame_with_id(kind::TURN_REPLY, clock, request.turn_age.as_millis() as u64);
-    frame.put_u64_le(request.turn.0);
-    match answer {
-        TurnAnswer::Wait => frame.push(1),
-        TurnAnswer::MoreEntries => frame.push(2),
-        TurnAnswer::Granted { rivals } => {
-            frame.push(3);
-            frame.put_varint(rivals.len() as u64);
-            rivals.iter().for_each(|peer| frame.put_u64_le(*peer));
-        }
-    }
-    entries.write_with_ttls(&mut frame);
+/// Returns a frame that has no effect in any release. A driver sends it between two others while it keeps its node
+/// busy, so that the peers do not take it for dead.
+pub fn build_keep_alive_frame() -> Vec<u8> {
+    build_push_ack_frame(Timestamp::default(), 0)
+}
+
+pub(crate) fn build_order_frame(clock: Timestamp, term: Term, message: &OrderMessage<'_>) -> Vec<u8> {
+    let mut frame = start_frame(kind::ORDER, clock);
+    term.write(&mut frame);
+    message.write(&mut frame);
     finish_frame(frame)
 }
 
-pub(crate) fn build_turn_release_frame(
-    clock: Timestamp,
-    turn: Timestamp,
-    writes: Option<&EntryBatch>,
-) -> Vec<u8> {
-    let mut frame = start_frame_with_id(kind::TURN_RELEASE, clock, turn.0);
-    frame.push(writes.is_some().into());
-    if let Some(writes) = writes {
-        writes.write_with_ttls(&mut frame);
-    }
+/// Grants a request of protocol version 5, whose sender would otherwise fail its client's command.
+pub(crate) fn build_turn_grant_frame(clock: Timestamp, request_id: u64, turn: u64) -> Vec<u8> {
+    const GRANTED_WITHOUT_RIVALS_OR_ENTRIES: [u8; 3] = [3, 0, 0];
+    let mut frame = start_frame_with_id(kind::TURN_REPLY, clock, request_id);
+    frame.put_u64_le(turn);
+    frame.extend(GRANTED_WITHOUT_RIVALS_OR_ENTRIES);
     finish_frame(frame)
 }
 

@@ -136,10 +136,6 @@ impl EntryBatch {
         true
     }
 
-    pub(crate) fn byte_count(&self) -> usize {
-        self.bytes.len()
-    }
-
     pub(crate) fn count(&self) -> usize {
         self.count
     }

@@ -7,7 +7,7 @@ use super::{
     bytes::{ByteReader, DecodeError, EncodeExt},
     entries::WireEntry,
     handover::ShareOffer,
-    turns::{TurnRelease, TurnReply, TurnRequest},
+    order::{OrderMessage, Term},
 };
 use crate::{
     clock::Timestamp,
@@ -17,7 +17,10 @@ use crate::{
 
 /// The oldest and newest protocol versions that this release supports. Peers use the newest one that they
 /// have in common.
-pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (5, 5);
+pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (5, 6);
+
+/// Peers with an earlier version have no primary.
+pub(crate) const FIRST_VERSION_WITH_ORDER: u8 = 6;
 
 /// Maximum length of a group name. A namespace and a policy name take at most 317 bytes together.
 const MAX_GROUP_NAME_LEN: usize = 512;
@@ -130,9 +133,12 @@ pub(crate) enum Frame<'a> {
     PushAck {
         request_id: u64,
     },
-    TurnRequest(TurnRequest),
-    TurnReply(TurnReply<'a>),
-    TurnRelease(TurnRelease<'a>),
+    /// Protocol version 5 asks for permission before a conditional write.
+    TurnRequest {
+        request_id: u64,
+        turn: u64,
+    },
+    Order(Term, OrderMessage<'a>),
     ShareOffer(ShareOffer),
     /// Asks for share IDs, as the last request of an anti-entropy round.
     ShareClaim {
@@ -167,7 +173,7 @@ pub(super) mod kind {
     pub(in crate::wire) const SHARE_OFFER: u8 = 15;
     pub(in crate::wire) const SHARE_CLAIM: u8 = 16;
     pub(in crate::wire) const SHARE_GRANT: u8 = 17;
-    pub(in crate::wire) const TURN_RELEASE: u8 = 18;
+    pub(in crate::wire) const ORDER: u8 = 19;
 }
 
 impl<'a> Frame<'a> {
@@ -181,6 +187,10 @@ impl<'a> Frame<'a> {
         }
         if kind == kind::HELLO {
             return Ok((clock, Some(Self::Hello(Hello::read(reader)?))));
+        }
+        if kind == kind::ORDER {
+            let term = Term::read(reader)?;
+            return Ok((clock, OrderMessage::read(reader)?.map(|message| Self::Order(term, message))));
         }
         let request_id = reader.read_varint()?;
         let frame = match kind {
@@ -228,9 +238,7 @@ impl<'a> Frame<'a> {
             kind::FINISH_ROUND => Self::FinishRound { request_id, watermark: LowWatermark::read(reader)? },
             kind::PUSH => Self::Push { request_id, entries: WireEntry::read_all_with_ttls(reader)? },
             kind::PUSH_ACK => Self::PushAck { request_id },
-            kind::TURN_REQUEST => Self::TurnRequest(TurnRequest::read(reader, request_id)?),
-            kind::TURN_REPLY => Self::TurnReply(TurnReply::read(reader, request_id)?),
-            kind::TURN_RELEASE => Self::TurnRelease(TurnRelease::read(reader, Timestamp(request_id))?),
+            kind::TURN_REQUEST => Self::TurnRequest { request_id, turn: reader.read_u64()? },
             kind::SHARE_OFFER => Self::ShareOffer(ShareOffer::read(reader, request_id)?),
             kind::SHARE_CLAIM => Self::ShareClaim {
                 request_id,

@@ -9,18 +9,20 @@ pub(crate) mod encode;
 mod entries;
 mod frame;
 mod handover;
+mod order;
 mod stream;
 #[cfg(test)]
 mod tests;
-mod turns;
 
-pub use self::turns::MAX_TURN_KEYS;
 pub(crate) use self::{
     entries::{EntryBatch, Ttl, WireEntry},
-    frame::{DigestQuery, DigestReply, Frame, Hello, LowWatermark, NodeInfo, SUPPORTED_VERSIONS},
+    frame::{
+        DigestQuery, DigestReply, FIRST_VERSION_WITH_ORDER, Frame, Hello, LowWatermark, NodeInfo,
+        SUPPORTED_VERSIONS,
+    },
     handover::ShareOffer,
+    order::{EffectsPart, Lead, OrderMessage, Position, Report, Term},
     stream::FrameReader,
-    turns::{TurnAnswer, TurnRelease, TurnReply, TurnRequest},
 };
 
 /// Approximate size limit for the entries in one frame. A larger entry is sent on its own.

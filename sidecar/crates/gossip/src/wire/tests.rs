@@ -108,6 +108,33 @@ fn handover_frames_round_trip() {
     }
 }
 
+/// Peers on later releases parse these bytes too.
+#[test]
+fn order_frames_round_trip_and_are_stable() {
+    let term = Term { number: 1, primary: 2 };
+    let position = Position { term, sequence: 3 };
+    let report = Report { position, applied: Some(4), is_synced: true, ..Report::default() };
+    let lead = Lead { base: Some(position), sent: 4, latest: 5, is_awaited: true };
+    let part = EffectsPart { sequence: 4, is_last: true, written_at_millis: 5, entries: &[0] };
+    let cases: [(_, &[u8]); 10] = [
+        (OrderMessage::Ping { sent_at_millis: 4 }, &[1, 4]),
+        (OrderMessage::Report(report), &[2, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 1, 4, 0, 1, 0, 0]),
+        (OrderMessage::Lead(lead), &[3, 1, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 4, 5, 1]),
+        (OrderMessage::Effects(part), &[4, 4, 1, 5, 1, 0]),
+        (OrderMessage::Fragment(&[9]), &[5, 1, 9]),
+        (OrderMessage::Request { id: 4, waits_for_peers: true, bytes: &[9] }, &[6, 4, 1, 1, 9]),
+        (OrderMessage::Reply { id: 4, sequence: 5, bytes: &[9] }, &[7, 4, 5, 1, 9]),
+        (OrderMessage::Failure { id: 4, has_run: true }, &[8, 4, 1]),
+        (OrderMessage::Resign { is_to_successor: true, delay_millis: 4 }, &[9, 1, 4]),
+        (OrderMessage::Stranded, &[10]),
+    ];
+    for (message, encoded) in cases {
+        let bytes = encode::build_order_frame(CLOCK, term, &message);
+        assert_eq!((decode(&bytes), &bytes[22..]), (Frame::Order(term, message), encoded));
+        assert!((4..bytes.len()).all(|end| Frame::decode(&bytes[4..end]).is_err()), "{message:?}");
+    }
+}
+
 #[test]
 fn ttls_are_encoded_after_entries() {
     let permanent =
@@ -222,7 +249,7 @@ proptest! {
     }
 
     #[test]
-    fn decoder_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), kind in 1u8..18) {
+    fn decoder_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), kind in 1u8..20) {
         let _ = Frame::decode(&bytes);
         let _ = Frame::decode(&[&[kind], &CLOCK.0.to_le_bytes()[..], &bytes].concat());
     }

@@ -1,10 +1,11 @@
 //! Evaluates `If-Match` and `If-None-Match` (RFC 9110) for one key.
 //!
-//! One thread does both the check and the write, so they are atomic within this store. A peer may still write
-//! the same key concurrently.
+//! The check and the write are one step of the primary, or of a store without peers.
 
 use gossip::Version;
 use sidecar_http_types::message::RequestHead;
+
+pub(super) const CONDITION_HEADERS: [&str; 2] = ["if-match", "if-none-match"];
 
 /// The result of evaluating a request's conditional headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,6 +14,10 @@ pub(super) enum Precondition {
     /// The client already has the current version.
     NotModified,
     Failed,
+}
+
+pub(super) fn is_conditional(request: &RequestHead) -> bool {
+    CONDITION_HEADERS.iter().any(|name| request.fields.get(name).is_some())
 }
 
 /// Evaluates the conditional headers against `current`, the current version of the key's value.

@@ -26,33 +26,21 @@ use tokio::{
 };
 
 use super::{
-    ApiServer, HandlerOutcome, MAX_VALUE_LEN, guard, input,
+    ApiServer, HandlerOutcome, MAX_VALUE_LEN,
+    deferred::DeferredResponse,
+    guard, input,
     listing::KeyStream,
-    long_poll,
+    long_poll, map,
     output::Output,
     reply::{APPLICATION_JSON, ConnectionHeader, ResponseWriter},
     sync_gate::{self, MAX_SYNC_WAIT},
+    timeouts::{DRAIN_IDLE_TIMEOUT, LINGER_TIMEOUT, MAX_LINGER_BYTES, READ_TIMEOUT, WRITE_TIMEOUT},
     upload_budget::MAX_SMALL_UPLOAD_BYTES,
 };
 use crate::local::LocalStore;
 
 /// Maximum idle time between requests.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-
-/// Idle timeout while draining. It leaves time for a request that is already in transit.
-pub(super) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Timeout for each read of a partially received request.
-pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A client that reads nothing of its pending responses for this long is disconnected.
-pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// How long to read and discard an unwanted request body before closing. Closing a socket with unread data
-/// sends a TCP reset, which can destroy a response that the client has not read yet.
-pub(super) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of bytes to read and discard before closing a connection.
-pub(super) const MAX_LINGER_BYTES: u64 = 16 << 20;
 
 /// The next step for the connection after a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -235,6 +223,8 @@ impl ClientConnection {
             if self.flush_output().await.is_err() {
                 return ConnectionAction::Disconnected;
             }
+            // A client may close its side while it waits for a write, but not during a long poll.
+            let is_long_poll = !matches!(deferred, DeferredResponse::Primary { .. });
             let mut output = Output::default();
             let response = long_poll::respond(
                 deferred,
@@ -249,7 +239,7 @@ impl ClientConnection {
             );
             tokio::select! {
                 () = response => {}
-                () = self.wait_for_disconnect() => return ConnectionAction::Disconnected,
+                () = self.wait_for_disconnect(), if is_long_poll => return ConnectionAction::Disconnected,
             }
             // One write can wake thousands of watches that were admitted while they needed no memory.
             if head.method() == b"GET" && api.check_overload() {
@@ -386,7 +376,9 @@ impl ClientConnection {
     ) -> Result<RequestBody, ConnectionAction> {
         let length = match head.framing {
             Framing::None | Framing::UntilClose => return Ok(RequestBody::Buffered(0)),
-            Framing::Length(length) if length > MAX_VALUE_LEN as u64 => return Err(self.reject_too_large()),
+            Framing::Length(length) if length > MAX_VALUE_LEN as u64 => {
+                return Err(self.reject_too_large(head));
+            }
             Framing::Length(length) => Some(usize::try_from(length).unwrap_or(usize::MAX)),
             Framing::Chunked => None,
         };
@@ -404,7 +396,7 @@ impl ClientConnection {
         self.flush_output().await.map_err(|_| ConnectionAction::Disconnected)?;
         let body = match length {
             Some(length) => self.read_fixed_body(api, length).await,
-            None => self.read_chunked_body(api).await,
+            None => self.read_chunked_body(api, head).await,
         };
         body.map(RequestBody::Owned)
     }
@@ -446,7 +438,11 @@ impl ClientConnection {
         Ok(())
     }
 
-    async fn read_chunked_body(&mut self, api: &ApiServer) -> Result<Vec<u8>, ConnectionAction> {
+    async fn read_chunked_body(
+        &mut self,
+        api: &ApiServer,
+        head: &RequestHead,
+    ) -> Result<Vec<u8>, ConnectionAction> {
         let mut chunks = ChunkParser::default();
         let mut body = Vec::new();
         let mut reservation = None;
@@ -474,7 +470,7 @@ impl ClientConnection {
                 };
                 self.consume_input(consumed);
                 if chunks.declared_len() > MAX_VALUE_LEN as u64 {
-                    return Err(self.reject_too_large());
+                    return Err(self.reject_too_large(head));
                 }
                 if is_last {
                     return Ok(body);
@@ -506,7 +502,8 @@ impl ClientConnection {
         ConnectionAction::DiscardInputAndClose
     }
 
-    fn reject_too_large(&mut self) -> ConnectionAction {
+    fn reject_too_large(&mut self, head: &RequestHead) -> ConnectionAction {
+        map::invalidate_oversized(&self.local_store, head);
         let text = format!(
             "value exceeds the limit of {MAX_VALUE_LEN} bytes; store it elsewhere and keep a reference to it here"
         );

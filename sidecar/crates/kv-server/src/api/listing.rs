@@ -3,7 +3,7 @@
 use std::{borrow::Cow, io, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use gossip::{Node, PinnedValue};
+use gossip::{Generation, KeyInfo, Node, Now, PinnedValue};
 use http::StatusCode;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -13,6 +13,7 @@ use super::{
     deferred::DeferredResponse,
     encoded_keys::{format_key, parse_bound, parse_database},
     output::{MAX_BATCH_BYTES, read_pinned},
+    redis::export_part,
     reply::{APPLICATION_JSON, ResponseWriter},
     target::{ParameterError, RequestTarget, parse_timeout},
 };
@@ -36,6 +37,9 @@ const MAX_VALUES_PAGE_BYTES: usize = 6 << 20;
 /// Bytes of a value that are encoded at a time. A multiple of three needs no padding.
 const VALUE_SLICE_BYTES: usize = 3 * 4096;
 
+/// In a listing's cursor, this separates the key of a large hash from the cursor of its next part.
+const PART_SEPARATOR: &[u8] = b"\0part\0";
+
 /// A `/keys` response, which is serialized in parts as the client reads it.
 pub(super) struct KeyStream {
     prefix: Vec<u8>,
@@ -57,37 +61,43 @@ impl KeyStream {
     fn serialize_part(&mut self, api: &ApiServer) -> io::Result<Vec<u8>> {
         let node = api.local_store.node();
         let now = api.local_store.now();
-        let mut part = if self.listed_count == 0 { br#"{"keys":["#.to_vec() } else { Vec::new() };
-        loop {
+        let mut part = if self.sent_bytes == 0 { br#"{"keys":["#.to_vec() } else { Vec::new() };
+        'pages: loop {
             if !self.finish_value(&node, &mut part)? {
                 return Ok(part);
             }
             if self.includes_values && self.sent_bytes >= MAX_VALUES_PAGE_BYTES {
                 self.limit = self.listed_count;
             }
+            let hash_part = self.next_hash_part(&node);
+            let is_inside_hash = hash_part.is_some();
+            if let Some((key, value, next)) = hash_part.filter(|_| self.listed_count < self.limit) {
+                if part.len() >= MAX_BATCH_BYTES {
+                    return Ok(part);
+                }
+                self.begin_entry(&node, now, &key, &mut part)?;
+                part.extend([BASE64_STANDARD.encode(value).as_bytes(), b"\"}"].concat());
+                self.after = Some(if next == 0 { key.key } else { part_cursor(&key.key, next) });
+                continue;
+            }
             let count = KEYS_PER_LOOKUP.min(self.limit - self.listed_count);
-            let page = node.list_keys(&self.prefix, self.after.as_deref(), count);
+            let mut page = node.list_keys(&self.prefix, self.after.as_deref(), count);
+            if is_inside_hash {
+                page.next_cursor.clone_from(&self.after);
+            }
             for key in page.keys {
                 if part.len() >= MAX_BATCH_BYTES {
                     return Ok(part);
                 }
-                if self.listed_count > 0 {
-                    part.push(b',');
+                if self.includes_values
+                    && node.get(&key.key).is_some_and(|value| Generation::from_head(value.bytes).is_some())
+                {
+                    self.after = Some(part_cursor(&key.key, 0));
+                    continue 'pages;
                 }
-                let ttl = node.remaining_ttl(now, &key.key);
-                let entry = KeyJson {
-                    key: format_key(&key.key),
-                    size: key.size,
-                    version: key.version.to_string(),
-                    ttl: ttl.map(|ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)),
-                };
-                serde_json::to_writer(&mut part, &entry)?;
-                self.listed_count += 1;
+                self.begin_entry(&node, now, &key, &mut part)?;
                 let key = self.after.insert(key.key);
                 if self.includes_values {
-                    // Reopen the entry's object.
-                    part.pop();
-                    part.extend_from_slice(br#","value":""#);
                     self.unfinished_value = node.pin(key).map(|pin| (pin, 0));
                     if !self.finish_value(&node, &mut part)? {
                         return Ok(part);
@@ -107,6 +117,38 @@ impl KeyStream {
         }
     }
 
+    /// Writes an entry. If it includes a value, that is left open.
+    fn begin_entry(&mut self, node: &Node, now: Now, key: &KeyInfo, part: &mut Vec<u8>) -> io::Result<()> {
+        if self.listed_count > 0 {
+            part.push(b',');
+        }
+        let ttl = node.remaining_ttl(now, &key.key);
+        let entry = KeyJson {
+            key: format_key(&key.key),
+            size: key.size,
+            version: key.version.to_string(),
+            ttl: ttl.map(|ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)),
+        };
+        serde_json::to_writer(&mut *part, &entry)?;
+        self.listed_count += 1;
+        if self.includes_values {
+            // Reopen the entry's object.
+            part.pop();
+            part.extend_from_slice(br#","value":""#);
+        }
+        Ok(())
+    }
+
+    /// Returns the next part of the large hash that is being listed, if any, and the cursor of the part after that.
+    fn next_hash_part(&self, node: &Node) -> Option<(KeyInfo, Vec<u8>, u64)> {
+        let after =
+            self.after.as_deref().filter(|after| self.includes_values && after.starts_with(&self.prefix))?;
+        let (key, cursor) = after.split_at(memchr::memmem::rfind(after, PART_SEPARATOR)?);
+        let cursor = str::from_utf8(&cursor[PART_SEPARATOR.len()..]).ok()?.parse().ok()?;
+        let (value, next) = export_part(node, key, cursor)?;
+        Some((KeyInfo { key: key.to_vec(), version: node.get(key)?.version, size: value.len() }, value, next))
+    }
+
     /// Continues the unfinished value, if any. Returns `false` if the part fills up first.
     fn finish_value(&mut self, node: &Node, part: &mut Vec<u8>) -> io::Result<bool> {
         let Some((pin, offset)) = &mut self.unfinished_value else { return Ok(true) };
@@ -121,6 +163,10 @@ impl KeyStream {
         self.unfinished_value = None;
         Ok(true)
     }
+}
+
+fn part_cursor(key: &[u8], cursor: u64) -> Vec<u8> {
+    [key, PART_SEPARATOR, cursor.to_string().as_bytes()].concat()
 }
 
 #[derive(Debug, Serialize)]

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use gossip::WaitProgress;
+use gossip::{WaitProgress, WriteWait};
 use http::StatusCode;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
@@ -21,23 +21,19 @@ pub(super) async fn respond(deferred: DeferredResponse, api: &Rc<ApiServer>, mut
     match deferred {
         DeferredResponse::Replication { waits, etag, status, deadline } => {
             reply.etag_version = etag;
-            let mut progress = WaitProgress::default();
-            let replicated = async {
-                for wait in waits {
-                    local.replicate(wait, &mut progress).await;
-                }
-            };
-            // Draining does not end this wait, because a pod's last writes matter as much as the others.
-            if timeout_at(deadline, replicated).await.is_ok() && progress.unreachable == 0 {
-                return write_outcome(status, &mut reply);
+            respond_once_replicated(api, waits, status, deadline, reply).await;
+        }
+        DeferredResponse::Primary { mut write, replicas, deadline } => {
+            let outcome = write.submit(local).await;
+            reply.etag_version = outcome.etag;
+            if let Some(text) = outcome.error {
+                return reply.write_text(outcome.status, text);
             }
-            let replicas = progress.confirmed;
-            let required_replicas = progress.required();
-            let text = format!(
-                "written, but only {replicas} of {required_replicas} peers have it so far; the others will receive \
-                 it once they are reachable"
-            );
-            reply.write_text(StatusCode::ACCEPTED, text);
+            let Some(replicas) = replicas else { return write_outcome(outcome.status, &mut reply) };
+            // This store passes the write on, so it must have it first.
+            let _ = timeout_at(deadline, local.wait_for(|node| node.has_known_effects().then_some(()))).await;
+            let waits = write.keys.iter().map(|key| local.node().wait_for_key(local.now(), key, replicas));
+            respond_once_replicated(api, waits.collect(), outcome.status, deadline, reply).await;
         }
         DeferredResponse::Value { key, client_version: known_version, deadline } => {
             let updated = local.wait_for_prefix(&key, |node| {
@@ -81,6 +77,32 @@ pub(super) async fn respond(deferred: DeferredResponse, api: &Rc<ApiServer>, mut
             write_changes(&local.node(), since, &prefix, &mut reply);
         }
     }
+}
+
+async fn respond_once_replicated(
+    api: &ApiServer,
+    waits: Vec<WriteWait>,
+    status: StatusCode,
+    deadline: Instant,
+    mut reply: ResponseWriter<'_>,
+) {
+    let mut progress = WaitProgress::default();
+    let replicated = async {
+        for wait in waits {
+            api.local_store.replicate(wait, &mut progress).await;
+        }
+    };
+    // Draining does not end this wait, because a pod's last writes matter as much as the others.
+    if timeout_at(deadline, replicated).await.is_ok() && progress.unreachable == 0 {
+        return write_outcome(status, &mut reply);
+    }
+    let replicas = progress.confirmed;
+    let required_replicas = progress.required();
+    let text = format!(
+        "written, but only {replicas} of {required_replicas} peers have it so far; the others will receive \
+         it once they are reachable"
+    );
+    reply.write_text(StatusCode::ACCEPTED, text);
 }
 
 /// Runs `future` to completion. Returns `false` if the deadline passes or the listener starts draining first.

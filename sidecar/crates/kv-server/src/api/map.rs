@@ -2,19 +2,22 @@
 
 use std::{borrow::Cow, time::Duration};
 
-use gossip::{Node, Replicas, VersionedValue, WriteCondition, WriteError, WriteWait};
+use gossip::{Generation, Node, Replicas, VersionedValue, WriteCondition, WriteError, WriteWait};
 use http::StatusCode;
 use sidecar_http_types::message::RequestHead;
 use tokio::time::Instant;
 
 use super::{
     ApiServer, HandlerOutcome,
-    conditions::{Precondition, client_version, evaluate_preconditions},
+    conditional_write::ConditionalWrite,
+    conditions::{Precondition, client_version, evaluate_preconditions, is_conditional},
     deferred::DeferredResponse,
     encoded_keys::{parse_database, parse_key},
-    reply::{OCTET_STREAM, ResponseWriter},
+    redis::import_part,
+    reply::{OCTET_STREAM, ResponseWriter, status_for_error},
     target::{ParameterError, RequestTarget, parse_timeout},
 };
+use crate::local::LocalStore;
 
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
@@ -189,17 +192,37 @@ pub(super) fn handle_put(
             return HandlerOutcome::Complete;
         }
     };
+    if Generation::from_head(value).is_some() {
+        write_store_error(&WriteError::ReservedValue, reply);
+        return HandlerOutcome::Complete;
+    }
     let mut node = api.local_store.node();
+    if is_conditional(head) && node.may_have_peers() {
+        return defer_to_primary(
+            ConditionalWrite::new(head, vec![key.into_owned()], value, ttl),
+            replicas,
+            timeout,
+        );
+    }
     if evaluate_preconditions(head, node.get(&key).map(|value| value.version)) != Precondition::Passed {
         drop(node);
         write_precondition_failed(reply);
         return HandlerOutcome::Complete;
     }
+    if let Some(imported) = import_part(&mut node, api.local_store.now(), &key, value) {
+        drop(node);
+        api.local_store.on_node_changed();
+        match imported {
+            Ok(()) => reply.write_empty(StatusCode::NO_CONTENT),
+            Err(error) => write_store_error(&error, reply),
+        }
+        return HandlerOutcome::Complete;
+    }
     let written = node.put_with_ttl(api.local_store.now(), &key, value, WriteCondition::Always, ttl);
     drop(node);
+    api.local_store.on_node_changed();
     match written {
         Ok(written) => {
-            api.local_store.on_node_changed();
             let status = if written.created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
             let etag = written.client_visible_version;
             reply.etag_version = Some(etag);
@@ -215,9 +238,21 @@ pub(super) fn handle_put(
             }
             reply.write_empty(status);
         }
-        Err(error) => write_store_error(api, &error, reply),
+        Err(error) => write_store_error(&error, reply),
     }
     HandlerOutcome::Complete
+}
+
+/// Drops the cached value that a PUT would have replaced, if its body were not too large to read.
+pub(super) fn invalidate_oversized(local: &LocalStore, head: &RequestHead) {
+    let target = RequestTarget::parse(head.path());
+    if (head.method(), target.path) == (b"PUT", b"/map")
+        && let Ok(KeyParams { keys, database, .. }) = KeyParams::parse_for_put(target)
+        && let Some(Ok(key)) = keys.first().map(|key| parse_key(database, key))
+    {
+        local.node().invalidate_cached_value(local.now(), &key);
+        local.on_node_changed();
+    }
 }
 
 /// Adds the body, or 1, to a counter, and responds with the total. `ttl` applies unless the key has one.
@@ -241,7 +276,6 @@ pub(super) fn handle_increment(
     };
     let now = api.local_store.now();
     let mut node = api.local_store.node();
-    node.expire_values(now);
     let total =
         node.increment(now, key, amount).and_then(|total| match (ttl, node.remaining_ttl(now, key)) {
             (Some(_), None) => node.set_ttl(now, key, ttl).map(|()| total),
@@ -251,7 +285,7 @@ pub(super) fn handle_increment(
     api.local_store.on_node_changed();
     match total {
         Ok(total) => reply.write_text(StatusCode::OK, total),
-        Err(error) => write_store_error(api, &error, reply),
+        Err(error) => write_store_error(&error, reply),
     }
 }
 
@@ -275,6 +309,10 @@ pub(super) fn handle_delete(
         }
     };
     let mut node = api.local_store.node();
+    if is_conditional(head) && node.may_have_peers() {
+        let keys = keys.into_iter().map(|key| key.into_owned().into_bytes()).collect();
+        return defer_to_primary(ConditionalWrite::new(head, keys, &[], None), replicas, timeout);
+    }
     let precondition_holds = |key: &Cow<'_, str>| {
         evaluate_preconditions(head, node.get(key.as_bytes()).map(|value| value.version))
             == Precondition::Passed
@@ -298,7 +336,7 @@ pub(super) fn handle_delete(
     drop(node);
     api.local_store.on_node_changed();
     match deleted {
-        Err(error) => write_store_error(api, &error, reply),
+        Err(error) => write_store_error(&error, reply),
         Ok(()) if waits.is_empty() => write_outcome(status, reply),
         Ok(()) => {
             let deadline = Instant::now() + timeout.unwrap_or(DEFAULT_REPLICATION_TIMEOUT);
@@ -326,20 +364,17 @@ fn write_precondition_failed(reply: &mut ResponseWriter<'_>) {
     reply.write_text(StatusCode::PRECONDITION_FAILED, text);
 }
 
-fn write_store_error(api: &ApiServer, error: &WriteError, reply: &mut ResponseWriter<'_>) {
-    let status = match error {
-        WriteError::EmptyKey
-        | WriteError::NotAnInteger
-        | WriteError::Overflow
-        | WriteError::ReservedValue => StatusCode::UNPROCESSABLE_ENTITY,
-        WriteError::KeyTooLarge(_) | WriteError::ValueTooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
-        WriteError::Full { .. } | WriteError::TooManyTombstones { .. } => {
-            api.local_store.stats.record_rejected_write();
-            StatusCode::INSUFFICIENT_STORAGE
-        }
-        WriteError::ConditionFailed { .. } => StatusCode::PRECONDITION_FAILED,
-    };
-    reply.write_text(status, error);
+fn write_store_error(error: &WriteError, reply: &mut ResponseWriter<'_>) {
+    reply.write_text(status_for_error(error), error);
+}
+
+fn defer_to_primary(
+    write: ConditionalWrite,
+    replicas: Option<Replicas>,
+    timeout: Option<Duration>,
+) -> HandlerOutcome {
+    let deadline = Instant::now() + timeout.unwrap_or(DEFAULT_REPLICATION_TIMEOUT);
+    HandlerOutcome::Deferred(DeferredResponse::Primary { write, replicas, deadline })
 }
 
 pub(super) fn write_value(

@@ -4,10 +4,12 @@
 //! features use separate paths.
 
 mod backends;
+mod conditional_write;
 mod conditions;
 mod connection;
 mod deferred;
 mod encoded_keys;
+mod executor;
 mod guard;
 mod input;
 mod listing;
@@ -18,7 +20,9 @@ pub(super) mod redis;
 mod reply;
 mod sync_gate;
 mod target;
+mod timeouts;
 mod upload_budget;
+mod words;
 
 use std::{
     cell::{Cell, RefCell},
@@ -35,13 +39,13 @@ use http::StatusCode;
 use sidecar_http_types::message::RequestHead;
 use sidecar_net::{
     ListenerPhase, WorkerQueue,
-    limits::LogThrottle,
     memory::{self, GUARANTEED_CONCURRENCY, MemoryLevel},
 };
 use slab::Slab;
 use tokio::{sync::Notify, task::JoinSet};
 
 pub use self::backends::ListenerBackends;
+pub(super) use self::executor::execute_requests;
 use self::{
     backends::BackendsCache, deferred::DeferredResponse, listing::KeyStream, reply::ResponseWriter,
     target::RequestTarget, upload_budget::UploadBudget,
@@ -61,7 +65,6 @@ pub(super) enum Protocol {
 pub(super) struct ApiServer {
     local_store: Rc<LocalStore>,
     upload_budget: UploadBudget,
-    log_throttle: LogThrottle,
     draining: Cell<bool>,
     /// Notified when draining starts.
     drain_started: Notify,
@@ -71,7 +74,7 @@ pub(super) struct ApiServer {
     request_head_pool: RefCell<Vec<Box<RequestHead>>>,
     /// Cached `/backends` responses for long-polling clients.
     backends_cache: RefCell<BackendsCache>,
-    redis: redis::ServerState,
+    redis: Rc<redis::ServerState>,
 }
 
 /// The outcome of handling a request.
@@ -93,6 +96,7 @@ struct DrainRegistration {
 /// Serves connections from `incoming` until the queue closes or the listener is dropped.
 pub(super) async fn run(
     local: Rc<LocalStore>,
+    redis: Rc<redis::ServerState>,
     protocol: Protocol,
     mut incoming: WorkerQueue,
     open_connections: Arc<AtomicUsize>,
@@ -100,13 +104,12 @@ pub(super) async fn run(
     let api = Rc::new(ApiServer {
         local_store: local,
         upload_budget: UploadBudget::new(),
-        log_throttle: LogThrottle::default(),
         draining: Cell::new(false),
         drain_started: Notify::new(),
         connection_wakers: RefCell::default(),
         request_head_pool: RefCell::default(),
         backends_cache: RefCell::default(),
-        redis: redis::ServerState::default(),
+        redis,
     });
     let mut connections = JoinSet::new();
     let mut accepting = true;
@@ -138,6 +141,7 @@ impl ApiServer {
     fn handle(&self, head: &RequestHead, body: &[u8], reply: &mut ResponseWriter<'_>) -> HandlerOutcome {
         let target = RequestTarget::parse(head.path());
         let stats = &self.local_store.stats;
+        self.local_store.node().expire_values(self.local_store.now());
         match (target.path, head.method()) {
             (b"/map", b"GET" | b"HEAD") => {
                 stats.record_request(Operation::Get);

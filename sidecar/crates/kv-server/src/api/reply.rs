@@ -3,7 +3,7 @@
 
 use std::{fmt::Display, io::Write as _};
 
-use gossip::Version;
+use gossip::{Version, WriteError};
 use http::StatusCode;
 
 use super::output::Output;
@@ -112,6 +112,8 @@ impl ResponseWriter<'_> {
             _ => {
                 if let Some(error) = CallError::for_status(status) {
                     self.stats.record_error(error);
+                } else if status == StatusCode::INSUFFICIENT_STORAGE {
+                    self.stats.record_rejected_write();
                 }
                 self.out.bytes.extend_from_slice(format!("HTTP/1.1 {status}\r\n").as_bytes());
                 return;
@@ -136,6 +138,18 @@ impl ResponseWriter<'_> {
             ConnectionHeader::KeepAlive => b"Connection: keep-alive\r\n\r\n",
             ConnectionHeader::Close => b"Connection: close\r\n\r\n",
         });
+    }
+}
+
+pub(super) fn status_for_error(error: &WriteError) -> StatusCode {
+    match error {
+        WriteError::EmptyKey
+        | WriteError::NotAnInteger
+        | WriteError::Overflow
+        | WriteError::ReservedValue => StatusCode::UNPROCESSABLE_ENTITY,
+        WriteError::KeyTooLarge(_) | WriteError::ValueTooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+        WriteError::Full { .. } | WriteError::TooManyTombstones { .. } => StatusCode::INSUFFICIENT_STORAGE,
+        WriteError::ConditionFailed { .. } => StatusCode::PRECONDITION_FAILED,
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use gossip::{Completeness, Node};
 use sidecar_http_types::message::RequestHead;
 
-use super::target::RequestTarget;
+use super::{conditions::is_conditional, target::RequestTarget};
 
 /// How long a request waits for the sync before it gets a 503.
 pub(super) const MAX_SYNC_WAIT: Duration = Duration::from_secs(5);
@@ -18,12 +18,11 @@ pub(super) fn can_answer(node: &Node, head: &RequestHead) -> bool {
     }
     let target = RequestTarget::parse(head.path());
     let parameters = || target.parameters().flatten();
-    let is_conditional = ["if-match", "if-none-match"].iter().any(|name| head.fields.get(name).is_some());
     match target.path {
         b"/keys" => false,
         // A long poll waits for the sync within its own timeout.
         b"/value" if parameters().any(|(name, _)| name == "timeout") => true,
-        b"/map" if head.method() == b"PUT" && !is_conditional => completeness == Completeness::Partial,
+        b"/map" if head.method() == b"PUT" && !is_conditional(head) => completeness == Completeness::Partial,
         b"/map" | b"/value" | b"/increment" => {
             parameters().all(|(name, key)| name != "k" || node.can_answer_for(key.as_bytes()))
         }

@@ -5,17 +5,18 @@ use std::{
     collections::VecDeque,
     future::poll_fn,
     io,
-    pin::Pin,
+    pin::{Pin, pin},
     rc::Rc,
-    task::Poll,
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
 use gossip::ConnectionId;
 use sidecar_net::tls::ClientAuthorization;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, WriteHalf, split},
     sync::Notify,
+    task::unconstrained,
     time::timeout,
 };
 
@@ -25,6 +26,9 @@ const READ_BUFFER_SIZE: usize = 8 * 1024;
 
 /// Reading more than this of one frame takes a permit. A batch of small values stays below it.
 const LARGE_FRAME_BYTES: usize = 72 * 1024;
+
+/// Frames share a write up to this size, that of a TLS record.
+const MAX_JOINED_BYTES: usize = 16 * 1024;
 
 /// A peer that blocks a write for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -39,10 +43,18 @@ pub(crate) struct PeerStream {
     pub(super) authorization: Rc<ClientAuthorization>,
 }
 
+type Output = WriteHalf<Pin<Box<dyn Duplex>>>;
+
 /// The send queue of a peer connection.
 #[derive(Default)]
 pub(super) struct PeerLink {
     queue: RefCell<VecDeque<Vec<u8>>>,
+    /// How much of the first chunk in the queue has been written.
+    written_bytes: Cell<usize>,
+    /// Whether a chunk has left the queue since the node was last told.
+    has_progressed: Cell<bool>,
+    /// The stream, and the waker of the task that serves it.
+    output: RefCell<Option<(Output, Waker)>>,
     /// Bytes that are queued or currently being written to the socket.
     unsent_bytes: Cell<usize>,
     closing: Cell<bool>,
@@ -52,8 +64,26 @@ pub(super) struct PeerLink {
 impl PeerLink {
     pub(super) fn send(&self, bytes: Vec<u8>) {
         self.unsent_bytes.set(self.unsent_bytes.get() + bytes.len());
-        self.queue.borrow_mut().push_back(bytes);
+        let mut queue = self.queue.borrow_mut();
+        match queue.back_mut() {
+            Some(last) if last.len() + bytes.len() <= MAX_JOINED_BYTES => last.extend_from_slice(&bytes),
+            _ => queue.push_back(bytes),
+        }
         self.wakeup.notify_one();
+    }
+
+    /// Like [`Self::send`], but writes as much as the socket takes before it returns.
+    pub(super) fn send_now(&self, bytes: Vec<u8>) {
+        self.send(bytes);
+        let Some(waker) = self.output.borrow().as_ref().map(|(_, waker)| waker.clone()) else { return };
+        let mut write = pin!(unconstrained(poll_fn(|context| {
+            // The link's task runs into any error again.
+            while !self.queue.borrow().is_empty() && ready!(self.poll_write_chunk(context)).is_ok() {}
+            Poll::Ready(())
+        })));
+        if write.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+            waker.wake();
+        }
     }
 
     /// Closes the connection once the queue is empty.
@@ -62,17 +92,23 @@ impl PeerLink {
         self.wakeup.notify_one();
     }
 
-    /// Waits for the next chunk to send. Returns `None` once the link is closed and the queue is empty.
-    async fn next_chunk(&self) -> Option<Vec<u8>> {
-        loop {
-            if let Some(bytes) = self.queue.borrow_mut().pop_front() {
-                return Some(bytes);
+    fn poll_write_chunk(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut queue = self.queue.borrow_mut();
+        let mut output = self.output.borrow_mut();
+        let Some((chunk, (output, _))) = queue.front().zip(output.as_mut()) else {
+            return Poll::Ready(Ok(()));
+        };
+        while self.written_bytes.get() < chunk.len() {
+            match ready!(Pin::new(&mut *output).poll_write(context, &chunk[self.written_bytes.get()..]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => self.written_bytes.update(|written| written + count),
             }
-            if self.closing.get() {
-                return None;
-            }
-            self.wakeup.notified().await;
         }
+        ready!(Pin::new(output).poll_flush(context))?;
+        self.unsent_bytes.update(|unsent| unsent - self.written_bytes.take());
+        self.has_progressed.set(true);
+        queue.pop_front();
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -83,7 +119,8 @@ pub(super) async fn serve(peers: &Rc<PeerManager>, id: ConnectionId, link: &Peer
         poll_fn(|context| Poll::Ready(peers.authorized_connections.register(&admission, context.waker())))
             .await;
     let revoked = poll_fn(|_| if admission.must_close() { Poll::Ready(()) } else { Poll::Pending });
-    let (mut input, mut output) = split(io);
+    let (mut input, output) = split(io);
+    link.output.replace(Some((output, poll_fn(|context| Poll::Ready(context.waker().clone())).await)));
     let reading = async {
         let mut buffer = vec![0; READ_BUFFER_SIZE];
         let mut permit = None;
@@ -97,15 +134,19 @@ pub(super) async fn serve(peers: &Rc<PeerManager>, id: ConnectionId, link: &Peer
         }
     };
     let writing = async {
-        while let Some(bytes) = link.next_chunk().await {
-            timeout(WRITE_TIMEOUT, async {
-                output.write_all(&bytes).await?;
-                output.flush().await
-            })
-            .await??;
-            link.unsent_bytes.set(link.unsent_bytes.get() - bytes.len());
-            peers.report_unsent_bytes(id, link.unsent_bytes.get());
+        loop {
+            if link.has_progressed.take() {
+                peers.report_unsent_bytes(id, link.unsent_bytes.get());
+            }
+            if link.unsent_bytes.get() > 0 {
+                timeout(WRITE_TIMEOUT, poll_fn(|context| link.poll_write_chunk(context))).await??;
+            } else if link.closing.get() {
+                break;
+            } else {
+                link.wakeup.notified().await;
+            }
         }
+        let Some((mut output, _)) = link.output.take() else { return Ok(()) };
         timeout(WRITE_TIMEOUT, output.shutdown()).await?
     };
     let result: io::Result<()> = tokio::select! {
@@ -113,6 +154,7 @@ pub(super) async fn serve(peers: &Rc<PeerManager>, id: ConnectionId, link: &Peer
         () = reading => Ok(()),
         result = writing => result,
     };
+    link.output.take();
     if let Err(error) = result {
         tracing::debug!(%error, "peer connection failed");
     }

@@ -298,8 +298,13 @@ impl PeerManager {
         self.process_outputs();
     }
 
+    /// Shows all peers that this store is alive, without the node and without waiting for the links' tasks.
+    pub(super) fn send_keep_alive(&self) {
+        self.links.borrow().values().for_each(|link| link.send_now(gossip::build_keep_alive_frame()));
+    }
+
     /// Executes the node's pending outputs, then wakes the tasks waiting on it.
-    fn process_outputs(self: &Rc<Self>) {
+    pub(super) fn process_outputs(self: &Rc<Self>) {
         loop {
             // Use a separate statement, so that the node is not borrowed during the match.
             let output = self.local_store.node().poll_output();

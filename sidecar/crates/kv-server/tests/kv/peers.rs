@@ -27,7 +27,9 @@ pub(crate) async fn start_group(keys: &[&str], extra_config: &str) -> Vec<TestSt
 pub(crate) fn start_member(port: u16, ports: &[u16], key: &str, extra_config: &str) -> TestStore {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), key).unwrap();
-    start_with_key_file(port, ports, file.path(), extra_config)
+    let mut store = start_with_key_file(port, ports, file.path(), extra_config);
+    store.key_file = Some(file);
+    store
 }
 
 fn start_with_key_file(port: u16, ports: &[u16], file: &Path, extra_config: &str) -> TestStore {

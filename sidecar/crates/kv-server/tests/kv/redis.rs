@@ -46,7 +46,7 @@ async fn reserved_keys_are_protected() {
 
 #[tokio::test]
 async fn unsupported_command_explains_and_aborts_transaction() {
-    for command in ["FCALL a 0", "WATCH a", "LPUSH a 1", "XADD a * b 1", "SUBSCRIBE a"] {
+    for command in ["FCALL a 0", "LPUSH a 1", "XADD a * b 1", "SUBSCRIBE a"] {
         let (_store, client) = start(TestStore::with_config).await;
         let replies = run(client, &["MULTI", "SET a 1", command, "EXEC", "DBSIZE"]).await;
         assert!(
@@ -66,6 +66,51 @@ async fn status_names_refused_commands_but_no_probe_or_other_input() {
         status.contains("StoreCommandRefused") && status.contains("(an unknown command, sadd)"),
         "{status}"
     );
+}
+
+#[tokio::test]
+async fn probes_of_a_handshake_are_no_failures() {
+    let (store, client) = start(TestStore::with_config).await;
+    let commands =
+        ["CLIENT MAINT_NOTIFICATIONS on", "CLIENT NO-EVICT on", "HELLO 2 AUTH default any", "GET a"];
+    assert_eq!(run(client, &commands.repeat(20)).await.matches("-ERR").count(), 40);
+    assert_eq!(store.request("GET /status", "", "").await.json()["problems"], serde_json::json!([]));
+}
+
+#[tokio::test]
+async fn ranges_and_floats_match_redis() {
+    let (_store, client) = start(TestStore::with_config).await;
+    let cases = [
+        ("SET a abcdef EX 100", "+OK"),
+        ("GETRANGE a 1 -2", "$4 bcde"),
+        ("GETRANGE a -100 9223372036854775807", "$6 abcdef"),
+        ("GETRANGE a 0 -100", "$1 a"),
+        ("GETRANGE a -100 -200", "$0 "),
+        ("GETRANGE a 7 9", "$0 "),
+        ("INCRBYFLOAT a 1", "-ERR value is not a valid float"),
+        ("SET a 0.1 KEEPTTL", "+OK"),
+        ("INCRBYFLOAT a 0.2", "$3 0.3"),
+        ("INCRBYFLOAT a -1.3", "$2 -1"),
+        ("INCRBYFLOAT a 5.001e3", "$4 5000"),
+        ("INCRBYFLOAT a inf", "-ERR increment would produce NaN or Infinity"),
+        ("EXPIRE a 9 NX", ":0"),
+        ("HINCRBYFLOAT h f -.25", "$5 -0.25"),
+    ];
+    assert_eq!(
+        run(client, &cases.map(|(command, _)| command)).await,
+        cases.map(|(_, reply)| reply).join(" ")
+    );
+}
+
+#[tokio::test]
+async fn key_is_gone_at_its_deadline_however_many_expire_with_it() {
+    let (store, client) = start(TestStore::with_config).await;
+    let sets: Vec<_> = (0..20_000).map(|key| format!("SET {key} 1 PX 100")).collect();
+    // The script lets the deadline pass before the store can tick.
+    let slow = ["EVAL while(1)do\tend 0", "EXEC"];
+    let commands = ["MULTI"].into_iter().chain(sets.iter().map(String::as_str)).chain(slow);
+    run(client, &commands.collect::<Vec<_>>()).await;
+    assert_eq!(store.request("GET /keys", "", "").await.body, "{\"keys\":[]}\n");
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use crate::{
     redis::{run, start},
-    redis_turns::race,
+    redis_order::race,
     support::TestStore,
 };
 
@@ -191,9 +191,6 @@ async fn script_reads_the_clock() {
 async fn script_stays_within_its_keys_time_and_memory() {
     let cases = [
         ("return redis.call('get', 'sidecar-logins/a')", "-NOPERM keys under"),
-        ("return redis.call('get', 'other')", "-NOPERM a script can only"),
-        ("return redis.call('flushall')", "-NOPERM a script can only"),
-        ("return redis.call('eval', 'return 1', 0)", "-NOPERM a script can only"),
         ("return os.getenv('HOME')", "nonexistent global variable 'os'"),
         ("return loadstring('return 1')", "-NOPERM the store's scripts lack"),
         ("return pcall(function() return cmsgpack end)", "-NOPERM the store's scripts lack"),

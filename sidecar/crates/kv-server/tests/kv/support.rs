@@ -19,6 +19,8 @@ pub(crate) struct TestStore {
     pub(crate) peers: Option<KvListener>,
     _redis: Option<KvListener>,
     pub(crate) service: KvService,
+    /// A store rejects its peers once this file is gone.
+    pub(crate) key_file: Option<tempfile::NamedTempFile>,
 }
 
 impl TestStore {
@@ -59,7 +61,7 @@ impl TestStore {
         let listener = sockets.next().unwrap();
         let _redis = config.kv().unwrap().redis_socket().and_then(|_| sockets.next());
         let peers = sockets.next();
-        Self { address: ([127, 0, 0, 1], port).into(), listener, peers, _redis, service }
+        Self { address: ([127, 0, 0, 1], port).into(), listener, peers, _redis, service, key_file: None }
     }
 
     pub(crate) async fn connect(&self) -> RawClient {

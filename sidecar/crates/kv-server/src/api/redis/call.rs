@@ -1,8 +1,8 @@
 //! The context of a command: the store, and the state of its client.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use gossip::{Node, Now, WriteCondition, WriteError, parse_integer};
+use gossip::{Node, Now, WatchToken, WriteCondition, WriteError, parse_integer};
 
 use super::{error::Error, hash::is_hash, reply::Replies, state::ServerState};
 use crate::metrics::StoreStats;
@@ -16,9 +16,14 @@ pub(super) struct Client {
     pub(super) name: Vec<u8>,
     pub(super) database: u8,
     pub(super) has_quit: bool,
-    pub(super) waits_for_peers: bool,
-    /// The keys that the peers must have before the pending replies are sent.
-    pub(super) written_keys: Vec<Box<[u8]>>,
+    /// The stored keys whose change cancels the next transaction.
+    pub(super) watches: BTreeMap<Box<[u8]>, WatchToken>,
+}
+
+impl Client {
+    pub(super) fn watched_bytes(&self) -> usize {
+        self.watches.keys().map(|key| key.len() + 2 * size_of::<WatchToken>()).sum()
+    }
 }
 
 pub(super) struct Call<'a> {
@@ -44,13 +49,7 @@ impl Call<'_> {
         if ttl == Some(Duration::ZERO) {
             return self.delete(key);
         }
-        let revision = self.node.revision();
-        let written = self.node.put_with_ttl(self.now, key, value, WriteCondition::Always, ttl);
-        // A cache deletes the value that it cannot replace.
-        if written.is_ok() || self.node.revision() != revision && !self.exists(key) {
-            self.record_write(key);
-        }
-        written?;
+        self.node.put_with_ttl(self.now, key, value, WriteCondition::Always, ttl)?;
         Ok(())
     }
 
@@ -59,21 +58,13 @@ impl Call<'_> {
             return self.delete(key);
         }
         self.node.set_ttl(self.now, key, ttl)?;
-        self.record_write(key);
         Ok(())
     }
 
     pub(super) fn delete(&mut self, key: &[u8]) -> Outcome {
-        if self.node.delete(self.now, key, WriteCondition::Always)?.is_some() {
-            self.record_write(key);
-        }
+        self.server.keep_alive.pulse();
+        self.node.delete(self.now, key, WriteCondition::Always)?;
         Ok(())
-    }
-
-    pub(super) fn record_write(&mut self, key: &[u8]) {
-        if self.client.waits_for_peers {
-            self.client.written_keys.push(key.into());
-        }
     }
 
     pub(super) fn reply_ok(&mut self) -> Outcome {

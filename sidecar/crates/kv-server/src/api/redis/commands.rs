@@ -3,7 +3,7 @@
 use std::{borrow::Cow, ops::RangeInclusive};
 
 use gossip::{
-    Completeness, Node,
+    Completeness, Node, WriteError,
     database::{self, RESERVED_PREFIX},
 };
 
@@ -11,13 +11,15 @@ use super::{
     call::{Arguments, Call, Outcome},
     error::Error,
     expiry::{self, TimeFormat, expire},
-    handshake,
-    hash::is_hash,
-    hashes, info, keys, scripts,
+    handshake, hashes, info, keys, scripts,
+    state::ServerState,
     strings::{self, set},
     unsupported,
 };
-use crate::metrics::Operation::{self, Delete, Get, List, Put};
+use crate::metrics::{
+    Operation::{self, Delete, Get, List, Put},
+    StoreStats,
+};
 
 type Handler = fn(&mut Call<'_>, Arguments<'_>) -> Outcome;
 
@@ -25,7 +27,7 @@ pub(super) struct Command {
     pub(super) name: &'static str,
     argument_count: RangeInclusive<usize>,
     keys: Keys,
-    conditional: Conditional,
+    pub(super) access: Access,
     pub(super) operation: Option<Operation>,
     handler: Handler,
 }
@@ -37,19 +39,19 @@ enum Keys {
     First,
     Each,
     Pairs,
-    /// As many as the second argument says. The handler gets them as the client sent them.
-    Declared,
 }
 
-/// When a command's writes depend on what it reads, so that only one pod at a time may run it for a key.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Conditional {
-    Never,
-    Always,
-    /// With `NX`, `XX` or `GET`.
-    WithOption,
-    /// For the keys that hold a hash, because a change to a field writes the whole hash and its TTL again.
-    ForHashes,
+/// What a command needs, which decides where it runs.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Access {
+    /// Only the state of its client.
+    #[default]
+    Client,
+    /// A store that is up to date.
+    Read,
+    /// The primary, but running it twice does no harm.
+    Primary,
+    Write,
 }
 
 const MANY: usize = usize::MAX;
@@ -57,37 +59,34 @@ const MANY: usize = usize::MAX;
 /// The most frequent commands come first.
 static COMMANDS: &[Command] = &[
     data("get", 1..=1, Keys::First, Get, strings::get),
-    data("set", 2..=MANY, Keys::First, Put, set).when(Conditional::WithOption),
+    data("set", 2..=MANY, Keys::First, Put, set),
     data("incr", 1..=1, Keys::First, Put, strings::increment::<1>),
     data("incrby", 2..=2, Keys::First, Put, strings::increment::<1>),
     data("decr", 1..=1, Keys::First, Put, strings::increment::<-1>),
     data("decrby", 2..=2, Keys::First, Put, strings::increment::<-1>),
     data("setex", 3..=3, Keys::First, Put, |call, args| set(call, &[args[0], args[2], b"ex", args[1]])),
     data("psetex", 3..=3, Keys::First, Put, |call, args| set(call, &[args[0], args[2], b"px", args[1]])),
-    data("getset", 2..=2, Keys::First, Put, |call, args| set(call, &[args[0], args[1], b"get"]))
-        .when(Conditional::Always),
-    data("setnx", 2..=2, Keys::First, Put, strings::set_if_all_absent).when(Conditional::Always),
-    data("getdel", 1..=1, Keys::First, Delete, strings::get_and_delete).when(Conditional::Always),
+    data("getset", 2..=2, Keys::First, Put, |call, args| set(call, &[args[0], args[1], b"get"])),
+    data("setnx", 2..=2, Keys::First, Put, strings::set_if_all_absent),
+    data("getdel", 1..=1, Keys::First, Delete, strings::get_and_delete),
     data("getex", 1..=MANY, Keys::First, Put, expiry::get_and_expire),
+    data("incrbyfloat", 2..=2, Keys::First, Put, strings::increment_by_float),
+    data("getrange", 3..=3, Keys::First, Get, strings::get_range),
     data("strlen", 1..=1, Keys::First, Get, strings::length),
     data("mget", 1..=MANY, Keys::Each, Get, strings::get_many),
     data("mset", 2..=MANY, Keys::Pairs, Put, strings::set_many),
-    data("msetnx", 2..=MANY, Keys::Pairs, Put, strings::set_if_all_absent).when(Conditional::Always),
-    data("del", 1..=MANY, Keys::Each, Delete, keys::delete).when(Conditional::ForHashes),
-    data("unlink", 1..=MANY, Keys::Each, Delete, keys::delete).when(Conditional::ForHashes),
+    data("msetnx", 2..=MANY, Keys::Pairs, Put, strings::set_if_all_absent),
+    data("del", 1..=MANY, Keys::Each, Delete, keys::delete),
+    data("unlink", 1..=MANY, Keys::Each, Delete, keys::delete),
     data("exists", 1..=MANY, Keys::Each, Get, keys::exists),
     data("type", 1..=1, Keys::First, Get, keys::type_of),
-    data("rename", 2..=2, Keys::Each, Put, keys::rename).when(Conditional::Always),
-    data("renamenx", 2..=2, Keys::Each, Put, keys::rename_if_absent).when(Conditional::Always),
-    data("expire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Seconds))
-        .when(Conditional::ForHashes),
-    data("pexpire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Millis))
-        .when(Conditional::ForHashes),
-    data("expireat", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::UnixSeconds))
-        .when(Conditional::ForHashes),
-    data("pexpireat", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::UnixMillis))
-        .when(Conditional::ForHashes),
-    data("persist", 1..=1, Keys::First, Put, expiry::persist).when(Conditional::ForHashes),
+    data("rename", 2..=2, Keys::Each, Put, keys::rename),
+    data("renamenx", 2..=2, Keys::Each, Put, keys::rename_if_absent),
+    data("expire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Seconds)),
+    data("pexpire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Millis)),
+    data("expireat", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::UnixSeconds)),
+    data("pexpireat", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::UnixMillis)),
+    data("persist", 1..=1, Keys::First, Put, expiry::persist),
     data("ttl", 1..=1, Keys::First, Get, expiry::remaining::<1000>),
     data("pttl", 1..=1, Keys::First, Get, expiry::remaining::<1>),
     data("hget", 2..=2, Keys::First, Get, hashes::get),
@@ -97,17 +96,24 @@ static COMMANDS: &[Command] = &[
     data("hvals", 1..=1, Keys::First, Get, hashes::list::<1>),
     data("hlen", 1..=1, Keys::First, Get, hashes::count),
     data("hexists", 2..=2, Keys::First, Get, hashes::exists),
-    data("hset", 3..=MANY, Keys::First, Put, hashes::set).when(Conditional::Always),
-    data("hmset", 3..=MANY, Keys::First, Put, hashes::set_many).when(Conditional::Always),
-    data("hsetnx", 3..=3, Keys::First, Put, hashes::set_if_absent).when(Conditional::Always),
-    data("hincrby", 3..=3, Keys::First, Put, hashes::increment).when(Conditional::Always),
-    data("hdel", 2..=MANY, Keys::First, Delete, hashes::delete).when(Conditional::Always),
-    data("eval", 2..=MANY, Keys::Declared, Put, |call, args| scripts::eval(call, args, run_for_script))
-        .when(Conditional::Always),
-    data("evalsha", 2..=MANY, Keys::Declared, Put, |call, args| {
+    data("hset", 3..=MANY, Keys::First, Put, hashes::set),
+    data("hmset", 3..=MANY, Keys::First, Put, hashes::set_many),
+    data("hsetnx", 3..=3, Keys::First, Put, hashes::set_if_absent),
+    data("hincrby", 3..=3, Keys::First, Put, hashes::increment),
+    data("hincrbyfloat", 3..=3, Keys::First, Put, hashes::increment_by_float),
+    data("hscan", 2..=MANY, Keys::First, Get, hashes::scan),
+    data("hdel", 2..=MANY, Keys::First, Delete, hashes::delete),
+    data("eval", 2..=MANY, Keys::None, Put, |call, args| scripts::eval(call, args, run_for_script)),
+    data("evalsha", 2..=MANY, Keys::None, Put, |call, args| {
+        scripts::eval_by_digest(call, args, run_for_script)
+    }),
+    data("eval_ro", 2..=MANY, Keys::None, Get, |call, args| scripts::eval(call, args, run_for_script))
+        .on_primary(),
+    data("evalsha_ro", 2..=MANY, Keys::None, Get, |call, args| {
         scripts::eval_by_digest(call, args, run_for_script)
     })
-    .when(Conditional::Always),
+    .on_primary(),
+    data("watch", 1..=MANY, Keys::Each, Get, keys::watch).on_primary(),
     data("scan", 1..=MANY, Keys::None, List, keys::scan),
     data("keys", 1..=1, Keys::None, List, keys::list),
     data("dbsize", 0..=0, Keys::None, List, keys::count),
@@ -119,36 +125,32 @@ static COMMANDS: &[Command] = &[
     control("multi", 0..=0, |_, _| Err(Error::Invalid("MULTI calls can not be nested"))),
     control("exec", 0..=0, |_, _| Err(Error::Invalid("EXEC without MULTI"))),
     control("discard", 0..=0, |_, _| Err(Error::Invalid("DISCARD without MULTI"))),
+    control("unwatch", 0..=0, keys::unwatch),
     control("ping", 0..=1, handshake::ping),
     control("echo", 1..=1, handshake::ping),
     control("hello", 0..=MANY, handshake::hello),
-    control("auth", 1..=2, |_, _| Err(handshake::NO_PASSWORD)),
+    control("auth", 1..=2, handshake::authenticate),
     control("select", 1..=1, handshake::select),
     control("client", 1..=MANY, handshake::client),
     control("info", 0..=MANY, info::info),
     control("time", 0..=0, info::time),
-    control("script", 1..=MANY, scripts::manage),
+    control("script", 1..=MANY, scripts::manage).on_primary(),
     control("quit", 0..=MANY, handshake::quit),
 ];
 
-/// Runs a command of a script. The script has a turn only with the keys that it has declared.
-fn run_for_script(
-    call: &mut Call<'_>,
-    words: Arguments<'_>,
-    declared: Arguments<'_>,
-    may_write: bool,
-) -> Outcome {
+/// Runs a command of a script.
+fn run_for_script(call: &mut Call<'_>, words: Arguments<'_>, may_write: bool) -> Outcome {
     let [name, arguments @ ..] = words else {
         return Err(Error::Invalid("Please specify at least one argument for this call"));
     };
     let command = Command::find(name, arguments)?;
-    if matches!(command.keys, Keys::None | Keys::Declared) && command.name != "time"
-        || !command.keys_in(arguments).all(|key| declared.contains(&key))
-    {
-        return Err(Error::Refused {
-            message: "a script can only run commands on the keys that it declares; pass each key in KEYS",
-            reported_as: "a script that reaches beyond its declared keys",
-        });
+    let is_allowed = match command.access {
+        Access::Client => matches!(command.name, "time" | "ping" | "echo" | "select" | "info"),
+        Access::Primary => false,
+        Access::Read | Access::Write => !command.name.starts_with("eval"),
+    };
+    if !is_allowed {
+        return Err(Error::Invalid("This Redis command is not allowed from script"));
     }
     if !may_write && matches!(command.operation, Some(Put | Delete)) {
         return Err(Error::Invalid("Write commands are not allowed from read-only scripts."));
@@ -168,33 +170,30 @@ const fn data(
         name,
         argument_count,
         keys,
-        conditional: Conditional::Never,
+        access: if matches!(operation, Put | Delete) { Access::Write } else { Access::Read },
         operation: Some(operation),
         handler: run,
     }
 }
 
 const fn control(name: &'static str, argument_count: RangeInclusive<usize>, run: Handler) -> Command {
-    Command {
-        name,
-        argument_count,
-        keys: Keys::None,
-        conditional: Conditional::Never,
-        operation: None,
-        handler: run,
-    }
+    Command { name, argument_count, keys: Keys::None, access: Access::Client, operation: None, handler: run }
 }
 
 impl Command {
-    const fn when(mut self, conditional: Conditional) -> Self {
-        self.conditional = conditional;
+    const fn on_primary(mut self) -> Self {
+        self.access = Access::Primary;
         self
+    }
+
+    pub(super) fn find_by_name(name: &[u8]) -> Result<&'static Self, Error> {
+        let command = COMMANDS.iter().find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()));
+        command.ok_or_else(|| unsupported::refuse(name))
     }
 
     /// Looks up a command, and checks its keys and the number of its arguments.
     pub(super) fn find(name: &[u8], arguments: Arguments<'_>) -> Result<&'static Self, Error> {
-        let command = COMMANDS.iter().find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()));
-        let command = command.ok_or_else(|| unsupported::refuse(name))?;
+        let command = Self::find_by_name(name)?;
         if !command.argument_count.contains(&arguments.len()) {
             return Err(Error::Arity(command.name));
         }
@@ -206,9 +205,10 @@ impl Command {
 
     /// Runs the command. Its handler gets the keys in the form in which they are stored.
     pub(super) fn run(&self, call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
+        call.server.keep_alive.pulse();
         let database = call.client.database;
-        if self.all_keys(arguments, |key| database::is_plain(database, key)) || self.keys == Keys::Declared {
-            return (self.handler)(call, arguments);
+        if self.all_keys(arguments, |key| database::is_plain(database, key)) {
+            return self.run_with_stored_keys(call, arguments);
         }
         let keys: Vec<Cow<'_, [u8]>> =
             self.keys_in(arguments).map(|key| database::stored_key(database, key)).collect();
@@ -217,7 +217,27 @@ impl Command {
         for (argument, key) in arguments.iter_mut().step_by(step).zip(&keys) {
             *argument = key;
         }
-        (self.handler)(call, &arguments)
+        self.run_with_stored_keys(call, &arguments)
+    }
+
+    fn run_with_stored_keys(&self, call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
+        (self.handler)(call, arguments).inspect_err(|error| {
+            if matches!(
+                error,
+                Error::Full(WriteError::Full { .. }) | Error::Write(WriteError::ValueTooLarge(_))
+            ) {
+                self.keys_in(arguments).for_each(|key| call.node.invalidate_cached_value(call.now, key));
+            }
+        })
+    }
+
+    pub(super) fn count(&self, stats: &StoreStats, server: &ServerState) {
+        self.operation.inspect(|operation| stats.record_request(*operation));
+        server.commands.update(|count| count + 1);
+    }
+
+    pub(super) fn selected_database(&self, arguments: Arguments<'_>) -> Option<u8> {
+        handshake::parse_database(arguments.first().filter(|_| self.name == "select")?)
     }
 
     /// Returns `false` if the result may depend on keys that the store has yet to receive.
@@ -240,28 +260,12 @@ impl Command {
         }
     }
 
-    /// Adds the stored keys for which the command needs a turn.
-    #[inline]
-    pub(super) fn add_contested_keys(
-        &self,
-        node: &Node,
-        database: u8,
-        arguments: Arguments<'_>,
-        keys: &mut Vec<Vec<u8>>,
-    ) {
-        let is_condition =
-            |word: &&[u8]| [&b"nx"[..], b"xx", b"get"].iter().any(|name| word.eq_ignore_ascii_case(name));
-        match self.conditional {
-            Conditional::Never => {}
-            Conditional::WithOption if !arguments[2..].iter().any(is_condition) => {}
-            conditional => {
-                let stored = self.keys_in(arguments).map(|key| database::stored_key(database, key));
-                let contested = stored.filter(|key| {
-                    conditional != Conditional::ForHashes
-                        || node.get(key).is_some_and(|value| is_hash(value.bytes))
-                });
-                keys.extend(contested.map(Cow::into_owned));
-            }
+    pub(super) fn is_key_at(&self, index: usize) -> bool {
+        match self.keys {
+            Keys::None => false,
+            Keys::First => index == 0,
+            Keys::Each => true,
+            Keys::Pairs => index.is_multiple_of(2),
         }
     }
 
@@ -273,13 +277,12 @@ impl Command {
         }
     }
 
-    fn keys_in<'a>(&self, arguments: Arguments<'a>) -> impl Iterator<Item = &'a [u8]> {
+    pub(super) fn keys_in<'a>(&self, arguments: Arguments<'a>) -> impl Iterator<Item = &'a [u8]> {
         let (keys, step) = match self.keys {
             Keys::None => (&arguments[..0], 1),
             Keys::First => (&arguments[..1], 1),
             Keys::Each => (arguments, 1),
             Keys::Pairs => (arguments, 2),
-            Keys::Declared => (scripts::split_keys(arguments).unwrap_or_default().0, 1),
         };
         keys.iter().copied().step_by(step)
     }

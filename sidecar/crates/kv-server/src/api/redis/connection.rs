@@ -1,14 +1,12 @@
-//! Serves one Redis client. Pipelined commands share one wait for the peers and one write.
+//! Serves one Redis client. Pipelined commands share one request to the primary and one write.
 
 use std::{
     future::poll_fn,
-    io, mem,
+    io,
     rc::Rc,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
-use gossip::{MAX_ACK_DELAY, WaitProgress};
 use sidecar_net::{
     AcceptedConnection, DeadlineTimer, Stream,
     buffer::Buffer,
@@ -17,23 +15,18 @@ use sidecar_net::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::SemaphorePermit,
-    time::{Instant, timeout},
+    time::timeout,
 };
 
 use super::{
     error::Error,
     parser::MAX_COMMAND_BYTES,
-    session::{Next, Session, StoreAccess, TurnState},
+    session::{Next, Role, Session, StoreAccess},
 };
-use crate::{
-    api::{
-        ApiServer,
-        connection::{DRAIN_IDLE_TIMEOUT, LINGER_TIMEOUT, MAX_LINGER_BYTES, READ_TIMEOUT, WRITE_TIMEOUT},
-        input,
-        output::MAX_BATCH_BYTES,
-        sync_gate::MAX_SYNC_WAIT,
-    },
-    turn::TurnGuard,
+use crate::api::{
+    ApiServer, input,
+    sync_gate::MAX_SYNC_WAIT,
+    timeouts::{DRAIN_IDLE_TIMEOUT, LINGER_TIMEOUT, MAX_LINGER_BYTES, READ_TIMEOUT, WRITE_TIMEOUT},
 };
 
 /// A connection that holds more input, queued commands and replies than this draws on the upload budget.
@@ -41,9 +34,6 @@ const MAX_UNRESERVED_BYTES: usize = 64 * 1024;
 
 /// A client with this many unread replies must read them before it can send more.
 const MAX_UNSENT_BYTES: usize = 4 << 20;
-
-/// A long pipeline of conditional commands gets replies at this interval, so that its client does not time out.
-const MAX_BATCH_DURATION: Duration = Duration::from_millis(100);
 
 struct Connection<'a> {
     api: &'a ApiServer,
@@ -76,12 +66,11 @@ impl Connection<'_> {
             if self.api.check_overload() {
                 return Err(Error::Overloaded);
             }
-            let mut next = self.process();
-            if next == Next::Turn {
-                next = Box::pin(self.process_in_turns()).await;
-            }
-            if !self.session.client.written_keys.is_empty() {
-                Box::pin(self.replicate()).await;
+            let next = self.process();
+            if let Next::Forward(length) = next {
+                Box::pin(self.forward(length)).await;
+            } else if !self.session.stale_keys.is_empty() {
+                Box::pin(self.forward(0)).await;
             }
             match next {
                 Next::Input(length) => needed = length,
@@ -89,15 +78,12 @@ impl Connection<'_> {
                     Box::pin(self.wait_for_sync()).await;
                     needed = 1;
                 }
-                Next::Turn => {
-                    self.session.contested_keys = Vec::new();
-                    needed = 1;
-                }
-                Next::Close => break,
+                Next::Forward(_) if !self.session.client.has_quit => needed = 1,
+                Next::Forward(_) | Next::Close => break,
             }
             if self.input.is_none() {
                 self.session.is_sync_overdue = false;
-                if self.api.is_draining() && self.session.queued_bytes().is_none() {
+                if self.api.is_draining() && self.session.transaction.is_none() {
                     break;
                 }
             }
@@ -113,15 +99,13 @@ impl Connection<'_> {
         let revision = node.revision();
         node.expire_values(now);
         self.session.has_written = node.revision() != revision;
-        let has_peers = node.may_have_peers();
-        self.session.client.waits_for_peers = local.redis_waits_for_peers.get() && has_peers;
+        let role = if node.may_have_peers() { Role::Member } else { Role::Alone };
         let server = &self.api.redis;
         server.client_count.set(self.api.connection_wakers.borrow().len());
         let mut rest = buffer.filled();
-        let next = self.session.process(
-            &mut StoreAccess { node: &mut node, has_peers, now, stats: &local.stats, server },
-            &mut rest,
-        );
+        let next = self
+            .session
+            .process(&mut StoreAccess { node: &mut node, role, now, stats: &local.stats, server }, &mut rest);
         let consumed = buffer.filled().len() - rest.len();
         buffer.consume(consumed);
         self.input.take_if(|buffer| buffer.is_empty());
@@ -132,43 +116,18 @@ impl Connection<'_> {
         next
     }
 
-    /// Runs conditional commands until a batch of replies is ready.
-    async fn process_in_turns(&mut self) -> Next {
-        let api = self.api;
-        let started_at = Instant::now();
-        let max_output = self.session.replies.output.bytes.len() + MAX_BATCH_BYTES;
-        loop {
-            let turn = TurnGuard::acquire(
-                &api.local_store,
-                &mem::take(&mut self.session.contested_keys),
-                self.session.collects_increments,
-            )
-            .await;
-            self.session.turn = if turn.is_some() { TurnState::Granted } else { TurnState::TimedOut };
-            let next = self.process();
-            if next != Next::Turn
-                || self.session.replies.output.bytes.len() >= max_output
-                || started_at.elapsed() >= MAX_BATCH_DURATION
-            {
-                return next;
-            }
-        }
-    }
-
-    async fn replicate(&mut self) {
+    /// Lets the primary process the next `length` bytes of input.
+    async fn forward(&mut self, length: usize) {
         let local = &self.api.local_store;
-        let mut keys = mem::take(&mut self.session.client.written_keys);
-        let replicated = async {
-            while !keys.is_empty() {
-                let wait = local.node().wait_for_keys(local.now(), &mut keys);
-                local.replicate(wait, &mut WaitProgress::default()).await;
-            }
-        };
-        if timeout(MAX_ACK_DELAY, replicated).await.is_err() && self.api.log_throttle.should_log() {
-            tracing::warn!(
-                "acknowledged a Redis write that a peer has not confirmed within 1 s; check `sidecar kv status`"
-            );
+        let server = &self.api.redis;
+        let pipeline = self.input.as_ref().map_or(&[][..], |buffer| &buffer.filled()[..length]);
+        let request = self.session.encode_request(server, pipeline);
+        let result = local.submit(request, local.redis_waits_for_peers.get()).await;
+        let answered = self.session.finish_request(&local.stats, server, pipeline, result);
+        if let Some(buffer) = &mut self.input {
+            buffer.consume(answered);
         }
+        self.input.take_if(|buffer| buffer.is_empty());
     }
 
     async fn wait_for_sync(&mut self) {
@@ -188,8 +147,7 @@ impl Connection<'_> {
             }
             let unsent = self.session.replies.output.bytes.len();
             let capacity = self.input.as_ref().map_or(0, Buffer::capacity).max(needed);
-            let held =
-                (capacity + self.session.queued_bytes().unwrap_or_default() + unsent).min(MAX_COMMAND_BYTES);
+            let held = (capacity + self.session.held_bytes() + unsent).min(MAX_COMMAND_BYTES);
             if held <= MAX_UNRESERVED_BYTES {
                 self.reservation = None;
             } else if held > self.max_held_bytes() {

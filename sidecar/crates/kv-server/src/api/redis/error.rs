@@ -1,8 +1,11 @@
 //! Error replies. Clients act on the first word, and some on the wording that Redis uses.
 
-use gossip::WriteError;
+use gossip::{OrderError, WriteError};
 
-use crate::{call_errors::CallError, metrics::StoreStats};
+use crate::{
+    call_errors::{CallError, Fault, describe_key},
+    metrics::StoreStats,
+};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -15,11 +18,14 @@ pub(super) enum Error {
     /// phpredis turns `ERR` into `false`, but raises an exception for `NOPERM`.
     #[error(
         "NOPERM unknown command '{name}': this is the sidecar's key-value store, not Redis; it has strings, \
-         counters, hashes, scripts and expiry, but no WATCH, lists, sets, streams or pub/sub"
+         counters, hashes, scripts and expiry, but no lists, sets, streams or pub/sub"
     )]
     Unknown { name: String, reported_as: &'static str },
     #[error("ERR unknown command '{0}': this is the sidecar's key-value store, not Redis")]
     UnknownProbe(&'static str),
+    /// Clients ask for optional features on each connection, and carry on without them.
+    #[error("ERR unknown subcommand; use ID, GETNAME, SETNAME or SETINFO")]
+    UnknownClientProbe,
     #[error("NOPERM {message}")]
     Refused { message: &'static str, reported_as: &'static str },
     #[error("ERR wrong number of arguments for '{0}' command")]
@@ -43,11 +49,11 @@ pub(super) enum Error {
     ReservedKey,
     #[error("EXECABORT Transaction discarded because of previous errors.")]
     Aborted,
-    #[error(
-        "TRYAGAIN the command did not run, because the other pods did not yield its keys within 5 s; retry, and \
-         check `sidecar kv status`"
-    )]
-    NoTurn,
+    #[error("TRYAGAIN {0}; retry, and check `sidecar kv status`")]
+    NotRun(OrderError),
+    /// Clients retry after none of the errors that Redis lacks.
+    #[error("UNKNOWN {0}; read its keys before repeating it")]
+    UnknownOutcome(OrderError),
     #[error("LOADING {0}")]
     NotSynced(&'static str),
     #[error(
@@ -61,26 +67,35 @@ pub(super) enum Error {
 }
 
 impl Error {
-    pub(super) const TOO_MANY_CONTESTED_KEYS: Self = Self::Refused {
-        message: "a conditional command or transaction is limited to 32768 keys; send fewer at a time",
-        reported_as: "a conditional command with too many keys",
-    };
-
     /// Counts the error if operators need to know of it, since libraries often swallow it.
     pub(super) fn record(&self, stats: &StoreStats) {
+        self.record_for_key(stats, None);
+    }
+
+    pub(super) fn record_for_key(&self, stats: &StoreStats, key: Option<&[u8]>) {
+        let mut subject = key.map(describe_key);
         if let Some(refusal) = self.refusal() {
-            return stats.problems.lock().record_refusal(refusal);
+            return stats.record_fault(Fault::Refused { command: refusal.to_owned(), subject });
         }
-        stats.record_error(match self {
-            Self::Full(_) => return stats.record_rejected_write(),
+        let error = match self {
+            Self::Full(_) => return stats.record_fault(Fault::Full),
             // Clients try these and fall back, or the cause has been counted.
-            Self::UnknownProbe(_) | Self::NoScript | Self::ProtocolVersion | Self::Aborted => return,
+            Self::UnknownProbe(_)
+            | Self::UnknownClientProbe
+            | Self::NoScript
+            | Self::ProtocolVersion
+            | Self::Aborted => return,
             Self::ReservedKey => CallError::Forbidden,
             Self::FromScript(_) => CallError::Script,
-            Self::NoTurn => CallError::NoTurn,
+            Self::NotRun(error) | Self::UnknownOutcome(error) => {
+                let (OrderError::NotRun { primary } | OrderError::Unknown { primary }) = error;
+                subject = primary.map(|address| format!("the peer {address}"));
+                CallError::NoPrimary
+            }
             Self::NotSynced(_) | Self::Overloaded => CallError::Unavailable,
             _ => CallError::Invalid,
-        });
+        };
+        stats.record_fault(Fault::Error { error, subject });
     }
 
     /// Names what the store has refused, if Redis would have served it.
@@ -100,6 +115,15 @@ impl From<WriteError> for Error {
         match error {
             WriteError::Full { .. } | WriteError::TooManyTombstones { .. } => Self::Full(error),
             _ => Self::Write(error),
+        }
+    }
+}
+
+impl From<OrderError> for Error {
+    fn from(error: OrderError) -> Self {
+        match error {
+            OrderError::NotRun { .. } => Self::NotRun(error),
+            OrderError::Unknown { .. } => Self::UnknownOutcome(error),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use gossip::{Node, NodeSettings, Now};
 
 use super::{
-    session::{Next, Session, StoreAccess},
+    session::{Next, Role, Session, StoreAccess},
     state::ServerState,
 };
 use crate::metrics::StoreStats;
@@ -27,7 +27,7 @@ fn run(mut input: &[u8], read_size: usize) -> Vec<u8> {
     node.tick(now);
     let mut store = StoreAccess {
         node: &mut node,
-        has_peers: false,
+        role: Role::Alone,
         now,
         stats: &StoreStats::default(),
         server: &ServerState::default(),

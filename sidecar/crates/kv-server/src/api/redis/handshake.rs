@@ -12,7 +12,7 @@ pub(super) const REDIS_VERSION: &str = "7.0.0";
 
 const MAX_CLIENT_NAME_BYTES: usize = 256;
 
-pub(super) const NO_PASSWORD: Error = Error::Invalid(
+const NO_PASSWORD: Error = Error::Invalid(
     "AUTH called without any password configured; remove the password from the client's settings",
 );
 
@@ -23,11 +23,13 @@ pub(super) fn hello(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
         Some(b"3") => true,
         Some(_) => return Err(Error::ProtocolVersion),
     };
-    match arguments {
-        [] | [_] => {}
-        [_, option, name] if option.eq_ignore_ascii_case(b"setname") => set_name(call, name)?,
-        _ if arguments.iter().any(|word| word.eq_ignore_ascii_case(b"auth")) => return Err(NO_PASSWORD),
-        _ => return Err(Error::Syntax),
+    let mut options = arguments.get(1..).unwrap_or_default();
+    while let [option, rest @ ..] = options {
+        options = match (option.to_ascii_lowercase().as_slice(), rest) {
+            (b"setname", [name, rest @ ..]) => set_name(call, name).map(|()| rest)?,
+            (b"auth", [user, _, rest @ ..]) => check_user(user).map(|()| rest)?,
+            _ => return Err(Error::Syntax),
+        };
     }
     let reply = &mut *call.reply;
     reply.is_resp3 = is_resp3;
@@ -45,6 +47,17 @@ pub(super) fn hello(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     Ok(())
 }
 
+pub(super) fn authenticate(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
+    let [user, _] = arguments else { return Err(NO_PASSWORD) };
+    check_user(user)?;
+    call.reply_ok()
+}
+
+/// Admits the default user with any password, as Redis does if it has none.
+fn check_user(user: &[u8]) -> Outcome {
+    if user == b"default" { Ok(()) } else { Err(NO_PASSWORD) }
+}
+
 pub(super) fn client(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     match (arguments[0].to_ascii_lowercase().as_slice(), &arguments[1..]) {
         (b"setinfo", [_, _]) => call.reply.status("OK"),
@@ -55,7 +68,8 @@ pub(super) fn client(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
         (b"getname", []) if call.client.name.is_empty() => call.reply.null(),
         (b"getname", []) => call.reply.string(&call.client.name),
         (b"id", []) => call.reply.integer(call.client.id),
-        _ => return Err(Error::Invalid("unknown subcommand; use ID, GETNAME, SETNAME or SETINFO")),
+        (b"setinfo" | b"setname" | b"getname" | b"id", _) => return Err(Error::Arity("client")),
+        _ => return Err(Error::UnknownClientProbe),
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! The commands that find, list, rename and delete keys.
+//! The commands that find, list, watch, rename and delete keys.
 
 use gossip::{
-    Node,
+    Generation, Node, WatchToken,
     database::{self, RESERVED_PREFIX},
 };
 
@@ -16,6 +16,54 @@ use super::{
 
 /// Matching takes time in proportion to the lengths of both the pattern and the key.
 const MAX_PATTERN_BYTES: usize = 1024;
+
+/// A client's watches travel with each of its requests to the primary.
+const MAX_WATCHED_BYTES: usize = 1 << 20;
+
+/// The arguments of `SCAN`, and of `HSCAN` after the key.
+pub(super) struct ScanOptions<'a> {
+    pub(super) cursor: u64,
+    pub(super) pattern: &'a [u8],
+    pub(super) count: usize,
+    pub(super) wanted_type: Option<&'a [u8]>,
+}
+
+impl<'a> ScanOptions<'a> {
+    pub(super) fn parse(arguments: Arguments<'a>) -> Result<Self, Error> {
+        let cursor = str::from_utf8(arguments[0]).ok().and_then(|text| text.parse().ok());
+        let cursor = cursor.ok_or(Error::Invalid("invalid cursor"))?;
+        let (words, []) = arguments[1..].as_chunks::<2>() else { return Err(Error::Syntax) };
+        let mut options = Self { cursor, pattern: b"*", count: 10, wanted_type: None };
+        for [option, value] in words {
+            match option.to_ascii_lowercase().as_slice() {
+                b"match" => options.pattern = check_pattern(value)?,
+                b"type" => options.wanted_type = Some(value),
+                b"count" if integer(value)? > 0 => options.count = integer(value)? as usize,
+                _ => return Err(Error::Syntax),
+            }
+        }
+        Ok(options)
+    }
+}
+
+pub(super) fn watch(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
+    let bytes: usize = keys.iter().map(|key| key.len() + 2 * size_of::<WatchToken>()).sum();
+    if call.client.watched_bytes() + bytes > MAX_WATCHED_BYTES {
+        return Err(Error::Refused {
+            message: "the watched keys exceed 1 MiB; watch fewer at a time",
+            reported_as: "a watch of too many keys",
+        });
+    }
+    for key in keys {
+        call.client.watches.entry(Box::from(*key)).or_insert_with(|| call.node.begin_watch(call.now, key));
+    }
+    call.reply_ok()
+}
+
+pub(super) fn unwatch(call: &mut Call<'_>, _: Arguments<'_>) -> Outcome {
+    call.client.watches.clear();
+    call.reply_ok()
+}
 
 pub(super) fn exists(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
     call.reply_integer(keys.iter().filter(|key| call.exists(key)).count())
@@ -63,7 +111,9 @@ fn move_value(call: &mut Call<'_>, from: &[u8], to: &[u8]) -> Outcome {
 
 pub(super) fn count(call: &mut Call<'_>, _: Arguments<'_>) -> Outcome {
     let count = |prefix: &[u8]| call.node.keys_with_prefix(prefix).count();
-    let plain = if call.client.database == 0 { call.node.key_count() - count(RESERVED_PREFIX) } else { 0 };
+    let reserved =
+        || call.node.keys_with_prefix(RESERVED_PREFIX).filter(|key| !Generation::is_member_key(key)).count();
+    let plain = if call.client.database == 0 { call.node.key_count() - reserved() } else { 0 };
     call.reply_integer(plain + count(&database::encode(call.client.database, b"")))
 }
 
@@ -91,7 +141,8 @@ pub(super) fn list(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let mut cursor = 0;
     let mut keys = Vec::new();
     loop {
-        keys.extend(next_page(call.node, call.client.database, &mut cursor, arguments[0])?);
+        keys.extend(next_page(call.node, call.client.database, &mut cursor, check_pattern(arguments[0])?));
+        call.server.keep_alive.pulse();
         if cursor == 0 {
             return write_keys(call.reply, &keys);
         }
@@ -99,21 +150,9 @@ pub(super) fn list(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
 }
 
 pub(super) fn scan(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    let cursor = str::from_utf8(arguments[0]).ok().and_then(|text| text.parse().ok());
-    let mut cursor = cursor.ok_or(Error::Invalid("invalid cursor"))?;
-    let (options, []) = arguments[1..].as_chunks::<2>() else { return Err(Error::Syntax) };
-    let mut pattern = &b"*"[..];
-    let mut wanted_type = None;
-    for [option, value] in options {
-        match option.to_ascii_lowercase().as_slice() {
-            b"match" => pattern = value,
-            b"type" => wanted_type = Some(value),
-            // The count is only a hint.
-            b"count" if integer(value)? > 0 => {}
-            _ => return Err(Error::Syntax),
-        }
-    }
-    let mut keys = next_page(call.node, call.client.database, &mut cursor, pattern)?;
+    // The count is only a hint.
+    let ScanOptions { mut cursor, pattern, wanted_type, .. } = ScanOptions::parse(arguments)?;
+    let mut keys = next_page(call.node, call.client.database, &mut cursor, pattern);
     if let Some(wanted) = wanted_type {
         let type_of = |key| type_name(call.node, &database::stored_key(call.client.database, key));
         keys.retain(|key| wanted.eq_ignore_ascii_case(type_of(key).as_bytes()));
@@ -123,19 +162,18 @@ pub(super) fn scan(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     write_keys(call.reply, &keys)
 }
 
-fn next_page<'a>(
-    node: &'a Node,
-    selected: u8,
-    cursor: &mut u64,
-    pattern: &[u8],
-) -> Result<Vec<&'a [u8]>, Error> {
+fn check_pattern(pattern: &[u8]) -> Result<&[u8], Error> {
     if pattern.len() > MAX_PATTERN_BYTES {
         return Err(Error::Invalid("the pattern exceeds 1024 bytes; use a shorter one"));
     }
+    Ok(pattern)
+}
+
+fn next_page<'a>(node: &'a Node, selected: u8, cursor: &mut u64, pattern: &[u8]) -> Vec<&'a [u8]> {
     let (keys, next) = node.scan_keys(*cursor);
     *cursor = next;
     let keys = keys.filter_map(database::decode).filter(|(number, _)| *number == selected);
-    Ok(keys.map(|(_, key)| key).filter(|key| glob::matches(pattern, key)).collect())
+    keys.map(|(_, key)| key).filter(|key| glob::matches(pattern, key)).collect()
 }
 
 fn write_keys(reply: &mut Replies, keys: &[&[u8]]) -> Outcome {

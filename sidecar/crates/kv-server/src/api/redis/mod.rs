@@ -3,8 +3,10 @@
 mod call;
 mod commands;
 mod connection;
+mod decimal;
 mod error;
 mod expiry;
+mod forward;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod glob;
@@ -13,7 +15,9 @@ mod hash;
 mod hashes;
 mod info;
 mod keys;
+mod oversized;
 mod parser;
+mod pipeline;
 mod reply;
 mod script_cache;
 mod scripts;
@@ -23,4 +27,6 @@ mod strings;
 mod unsupported;
 
 pub(super) use connection::serve;
-pub(super) use state::ServerState;
+pub(super) use forward::{REQUEST_KIND, execute};
+pub(super) use hash::{export_part, import_part};
+pub(crate) use state::ServerState;

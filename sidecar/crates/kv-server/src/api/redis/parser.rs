@@ -46,7 +46,7 @@ fn needs(length: usize) -> Result<Parsed, Error> {
 }
 
 /// Parses a line such as `$5`, and moves `offset` past it.
-fn parse_length(input: &[u8], offset: &mut usize, max: usize) -> Result<Option<usize>, Error> {
+pub(super) fn parse_length(input: &[u8], offset: &mut usize, max: usize) -> Result<Option<usize>, Error> {
     let mut rest = input.get(*offset + 1..).unwrap_or_default();
     let mut length = 0;
     for digit_count in 0..=MAX_LENGTH_DIGITS {

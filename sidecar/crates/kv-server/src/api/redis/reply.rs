@@ -11,6 +11,8 @@ const MAX_COPIED_BYTES: usize = 8 << 20;
 pub(super) struct Replies {
     pub(super) output: Output,
     pub(super) is_resp3: bool,
+    /// Whether the replies go to another store, so that values cannot be sent straight from this one.
+    pub(super) copies_values: bool,
 }
 
 impl Replies {
@@ -28,6 +30,10 @@ impl Replies {
 
     pub(super) fn null(&mut self) {
         if self.is_resp3 { self.line(b'_', "") } else { self.line(b'$', "-1") }
+    }
+
+    pub(super) fn null_array(&mut self) {
+        if self.is_resp3 { self.null() } else { self.line(b'*', "-1") }
     }
 
     pub(super) fn array(&mut self, length: usize) {
@@ -71,6 +77,9 @@ impl Replies {
         };
         if is_hash(value.bytes) {
             return Err(Error::WrongType);
+        }
+        if self.copies_values {
+            return self.optional_string(Some(value.bytes)).map(|()| true);
         }
         self.number(b'$', value.bytes.len());
         self.output.push_value(node, key, value.bytes);

@@ -2,15 +2,18 @@
 
 use std::{
     cell::{Cell, RefCell},
+    rc::Rc,
     time::Duration,
 };
 
 use gossip::database::DATABASE_COUNT;
 
 use super::script_cache::ScriptCache;
+use crate::keep_alive::KeepAlive;
 
 #[derive(Default)]
-pub(in crate::api) struct ServerState {
+pub(crate) struct ServerState {
+    pub(in crate::api) keep_alive: Rc<KeepAlive>,
     pub(super) scripts: RefCell<ScriptCache>,
     pub(super) client_count: Cell<usize>,
     pub(super) commands: Cell<u64>,
@@ -21,6 +24,10 @@ pub(in crate::api) struct ServerState {
 }
 
 impl ServerState {
+    pub(crate) fn new(keep_alive: KeepAlive) -> Self {
+        Self { keep_alive: Rc::new(keep_alive), ..Self::default() }
+    }
+
     pub(super) fn record_lookup(&self, is_hit: bool) {
         let counter = if is_hit { &self.hits } else { &self.misses };
         counter.update(|count| count + 1);

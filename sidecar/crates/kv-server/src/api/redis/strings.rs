@@ -2,9 +2,10 @@
 
 use super::{
     call::{Arguments, Call, Outcome, integer},
+    decimal,
     error::Error,
     expiry::TimeFormat,
-    hash::is_hash,
+    hash::is_reserved,
 };
 
 pub(super) fn get(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
@@ -15,16 +16,29 @@ pub(super) fn get(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
 pub(super) fn get_many(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
     call.reply.array(keys.len());
     for key in keys {
-        if get(call, &[key]).is_err() {
-            call.reply.null();
+        match get(call, &[key]) {
+            Err(Error::WrongType) => call.reply.null(),
+            other => other?,
         }
     }
     Ok(())
 }
 
 pub(super) fn get_and_delete(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    call.reply.value(call.node, arguments[0])?;
-    call.delete(arguments[0])
+    if call.reply.value(call.node, arguments[0])? { call.delete(arguments[0]) } else { Ok(()) }
+}
+
+pub(super) fn get_range(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
+    let (start, end) = (integer(arguments[1])?, integer(arguments[2])?);
+    if call.holds_hash(arguments[0]) {
+        return Err(Error::WrongType);
+    }
+    let value = call.node.get(arguments[0]).map_or(&[][..], |value| value.bytes);
+    let index = |offset: i64| {
+        if offset < 0 { value.len().saturating_sub(offset.unsigned_abs() as usize) } else { offset as usize }
+    };
+    let range = value.get(index(start)..value.len().min(index(end).saturating_add(1)));
+    call.reply.optional_string(Some(range.filter(|_| !(end < start && start < 0)).unwrap_or_default()))
 }
 
 pub(super) fn length(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
@@ -96,7 +110,6 @@ pub(super) fn set_if_all_absent(call: &mut Call<'_>, arguments: Arguments<'_>) -
 fn put_all(call: &mut Call<'_>, pairs: &[[&[u8]; 2]]) -> Outcome {
     pairs.iter().try_for_each(|[_, value]| check_string(value))?;
     call.node.put_all(call.now, pairs)?;
-    pairs.iter().for_each(|[key, _]| call.record_write(key));
     Ok(())
 }
 
@@ -110,8 +123,21 @@ pub(super) fn increment<const SIGN: i64>(call: &mut Call<'_>, arguments: Argumen
     }
 }
 
+pub(super) fn increment_by_float(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
+    let key = arguments[0];
+    if call.holds_hash(key) {
+        return Err(Error::WrongType);
+    }
+    let number = decimal::parse(call.node.get(key).map_or(b"0", |value| value.bytes));
+    let (number, amount) = number.zip(decimal::parse(arguments[1])).ok_or(decimal::NOT_A_FLOAT)?;
+    let total = decimal::add(number, amount)?;
+    call.put(key, total.as_bytes(), call.node.remaining_ttl(call.now, key))?;
+    call.reply.string(total.as_bytes());
+    Ok(())
+}
+
 fn check_string(value: &[u8]) -> Outcome {
-    if is_hash(value) {
+    if is_reserved(value) {
         return Err(Error::Invalid(
             "the value ends with the 16 bytes that mark the store's hashes; encode it differently",
         ));

@@ -8,13 +8,12 @@ const PROBES: &str = "cluster command config latency memory module role sentinel
 /// Only these names are reported, because other input may be a secret that was sent to the wrong port.
 const DATA_COMMANDS: &str = "\
     append bitcount bitfield bitop bitpos blmove blmpop blpop brpop brpoplpush bzpopmax bzpopmin copy dump \
-    eval_ro evalsha_ro expiretime fcall function geoadd geosearch getbit getrange hexpire hincrbyfloat \
-    hrandfield hscan incrbyfloat lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset \
-    ltrim move object pexpiretime pfadd pfcount psubscribe publish pubsub randomkey restore rpop rpoplpush \
-    rpush rpushx sadd scard sdiff setbit setrange sinter sismember smembers smismember smove sort spop \
-    srandmember srem sscan subscribe sunion swapdb touch unwatch wait watch xack xadd xgroup xlen \
-    xrange xread xreadgroup zadd zcard zcount zincrby zpopmax zpopmin zrange zrangebyscore zrank zrem \
-    zremrangebyrank zremrangebyscore zrevrange zscan zscore";
+    expiretime fcall function geoadd geosearch getbit hexpire hrandfield lindex linsert llen lmove lmpop \
+    lpop lpos lpush lpushx lrange lrem lset ltrim move object pexpiretime pfadd pfcount psubscribe publish \
+    pubsub randomkey restore rpop rpoplpush rpush rpushx sadd scard sdiff setbit setrange sinter sismember \
+    smembers smismember smove sort spop srandmember srem sscan subscribe sunion swapdb touch wait xack \
+    xadd xgroup xlen xrange xread xreadgroup zadd zcard zcount zincrby zpopmax zpopmin zrange \
+    zrangebyscore zrank zrem zremrangebyrank zremrangebyscore zrevrange zscan zscore";
 
 /// Returns the error for a command that is not in the store's table.
 pub(super) fn refuse(name: &[u8]) -> Error {

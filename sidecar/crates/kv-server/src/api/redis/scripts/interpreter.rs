@@ -32,9 +32,8 @@ const MISSING_FEATURE: Error = Error::Refused {
     reported_as: "a script that needs a missing part of Lua, such as cmsgpack, struct or bit",
 };
 
-/// Runs a script's command, given the keys that the script has declared and whether it may write.
-pub(in crate::api::redis) type CommandRunner =
-    fn(&mut Call<'_>, Arguments<'_>, Arguments<'_>, bool) -> Outcome;
+/// Runs a script's command, given whether it may write.
+pub(in crate::api::redis) type CommandRunner = fn(&mut Call<'_>, Arguments<'_>, bool) -> Outcome;
 
 pub(super) struct Script<'a> {
     pub(super) source: &'a [u8],
@@ -101,7 +100,7 @@ impl Script<'_> {
         let client_replies = mem::replace(call.reply, Replies { is_resp3, ..Replies::default() });
         let outcome = to_words(words).and_then(|words| {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            (self.run_command)(call, &words, self.keys, may_write)
+            (self.run_command)(call, &words, may_write)
         });
         let reply = mem::replace(call.reply, client_replies);
         outcome

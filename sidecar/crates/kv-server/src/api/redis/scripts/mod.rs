@@ -51,7 +51,7 @@ pub(super) fn manage(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
 }
 
 /// Splits the arguments of `EVAL` into the script's keys and its other arguments.
-pub(super) fn split_keys(arguments: Arguments<'_>) -> Result<(Arguments<'_>, Arguments<'_>), Error> {
+fn split_keys(arguments: Arguments<'_>) -> Result<(Arguments<'_>, Arguments<'_>), Error> {
     let count = usize::try_from(integer(arguments[1])?)
         .map_err(|_| Error::Invalid("Number of keys can't be negative"))?;
     arguments[2..]
