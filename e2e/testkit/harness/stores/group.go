@@ -183,6 +183,11 @@ func (g *Group) route(from, to *Pod) (address string, err error) {
 
 func (g *Group) writeConfig(pod *Pod, peers []string) error {
 	type object = map[string]any
+	const maxAddressesPerBackend = 16
+	var backends []object
+	for addresses := range slices.Chunk(peers, maxAddressesPerBackend) {
+		backends = append(backends, object{"addresses": addresses})
+	}
 	config, err := json.Marshal(object{"kv": object{
 		"port":  pod.HTTP.Port(),
 		"redis": object{"port": pod.Redis.Port()},
@@ -190,7 +195,7 @@ func (g *Group) writeConfig(pod *Pod, peers []string) error {
 			"address":       pod.peer.Addr(),
 			"port":          pod.peer.Port(),
 			"sharedKeyFile": g.keyFile(),
-			"backends":      []object{{"addresses": peers}},
+			"backends":      backends,
 		},
 	}})
 	if err != nil {

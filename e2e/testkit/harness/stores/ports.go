@@ -7,10 +7,11 @@ import (
 	"sync/atomic"
 )
 
-// The ports are below those of outgoing connections, so none of those takes one while its server restarts.
+// The ports are below those of outgoing connections and of the Python and Rust tests, so none of these takes one while
+// its server starts or restarts.
 const (
-	firstPort = 10000
-	portCount = 10000
+	firstPort = 2000
+	portCount = 4000
 )
 
 var (
