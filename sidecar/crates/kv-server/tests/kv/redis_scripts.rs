@@ -179,6 +179,37 @@ async fn scripts_share_an_interpreter_until_it_holds_too_much() {
 }
 
 #[tokio::test]
+async fn script_uses_keys_that_it_does_not_declare() {
+    let cases = [
+        ("redis.call('set', 'c', 1) return redis.call('del', unpack(redis.call('keys', '*')))", ":2"),
+        ("return redis.call('scan', 0)[2]", "*1 $1 a"),
+        ("return redis.call('eval', 'return 1', 0)", "-ERR This Redis command is not allowed from script"),
+        ("return redis.call('multi')", "-ERR This Redis command is not allowed from script"),
+    ];
+    check_replies("HELLO 2", &cases).await;
+}
+
+#[tokio::test]
+async fn script_selects_a_database_only_for_itself() {
+    let (_store, client) = start(TestStore::with_config).await;
+    let script = eval("redis.call('select', 1) return redis.call('incr', 'a')", "0");
+    assert_eq!(run(client, &[&script, "GET a", "SELECT 1", "GET a"]).await, ":1 $-1 +OK $1 1");
+}
+
+#[tokio::test]
+async fn read_only_script_cannot_write() {
+    let (_store, client) = start(TestStore::with_config).await;
+    let read_only = |script| eval(script, "0").replacen("EVAL", "EVAL_RO", 1);
+    let commands =
+        ["SET a 1", &read_only("return redis.call('del', 'a')"), &read_only("return redis.call('get', 'a')")];
+    let replies = run(client, &commands).await;
+    assert!(
+        replies.starts_with("+OK -ERR Write commands are not") && replies.ends_with(" $1 1"),
+        "{replies}"
+    );
+}
+
+#[tokio::test]
 async fn script_reads_the_clock() {
     let (_store, client) = start(TestStore::with_config).await;
     let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
@@ -188,7 +219,7 @@ async fn script_reads_the_clock() {
 }
 
 #[tokio::test]
-async fn script_stays_within_its_keys_time_and_memory() {
+async fn script_stays_within_its_sandbox_time_and_memory() {
     let cases = [
         ("return redis.call('get', 'sidecar-logins/a')", "-NOPERM keys under"),
         ("return os.getenv('HOME')", "nonexistent global variable 'os'"),
