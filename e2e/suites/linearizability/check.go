@@ -16,7 +16,7 @@ import (
 const (
 	checkTimeout = 30 * time.Second
 	// explainTimeout applies to each of the searches that narrow down a failure.
-	explainTimeout     = 3 * time.Second
+	explainTimeout     = 5 * time.Second
 	operationsToReport = 60
 )
 
@@ -78,8 +78,14 @@ func isExempt(h *history, read *operation) bool {
 func explain(h *history, operations []*operation) error {
 	byReturn := slices.Clone(operations)
 	slices.SortStableFunc(byReturn, func(a, b *operation) int { return cmp.Compare(a.returned, b.returned) })
+	// An order that exists is usually found quickly, so a search that takes too long counts as a failure here.
+	caveat := ""
 	wrong := byReturn[sort.Search(len(byReturn)-1, func(index int) bool {
-		return search(h, operations, byReturn[index].returned, explainTimeout) == porcupine.Illegal
+		result := search(h, operations, byReturn[index].returned, explainTimeout)
+		if result == porcupine.Unknown {
+			caveat = ", or perhaps a later one"
+		}
+		return result != porcupine.Ok
 	})]
 	var lines []string
 	for _, o := range byReturn {
@@ -88,6 +94,6 @@ func explain(h *history, operations []*operation) error {
 		}
 	}
 	lines = lines[max(0, len(lines)-operationsToReport):]
-	return fmt.Errorf("%w:\n  %v\nThe last operations that were called before it returned:\n%s",
-		errNoOrder, wrong, strings.Join(lines, "\n"))
+	return fmt.Errorf("%w%s:\n  %v\nThe last operations that were called before it returned:\n%s",
+		errNoOrder, caveat, wrong, strings.Join(lines, "\n"))
 }
