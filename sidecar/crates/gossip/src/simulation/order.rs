@@ -120,6 +120,19 @@ fn late_primary_hands_over() {
 }
 
 #[test]
+fn very_late_primary_skips_no_follower_that_it_still_hears() {
+    for seed in 0..5 {
+        let mut clients = Clients::new(start_group(seed, 4));
+        clients.call(0);
+        clients.run(SECOND / 2);
+        clients.world.hosts[0].extra_latency = 650 * MILLISECOND;
+        clients.exempt_host = Some(0);
+        clients.run(6 * SECOND);
+        clients.check();
+    }
+}
+
+#[test]
 fn distant_nodes_keep_their_primary_and_are_all_awaited() {
     let mut clients = Clients::new(start_group(1, 4));
     clients.world.network.latency_range_micros = (100_000, 110_000);

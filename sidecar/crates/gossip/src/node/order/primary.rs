@@ -23,6 +23,9 @@ use crate::{
 /// A new primary stops fetching earlier effects after this time, because a full store never has all of them.
 const MAX_TAKEOVER: Duration = Duration::from_secs(8);
 
+/// Followers that are all late, but not silent, are awaited for this long, so that this node can hand over.
+const MAX_COMMON_DELAY: Duration = Duration::from_secs(5);
+
 /// No request runs while this many bytes of effects and replies wait, or those for its own connection.
 const MAX_BACKLOG_BYTES: usize = 4 << 20;
 
@@ -313,7 +316,7 @@ impl Primary {
 
     fn acknowledge(&mut self, node: &mut Node, now: Now, id: ConnectionId, sequence: u64) {
         let (latest, due_at) = (self.sequence, self.due_at);
-        let max_delay = self.max_delay_for(id, node.order.awake);
+        let max_delay = self.max_delay_for(node, now, id);
         let Some((peer, follower)) = self.follower_on(node, id) else { return };
         let returns = follower.acknowledge(node.order.awake, sequence.min(latest), max_delay);
         follower.expect(latest, due_at);
@@ -329,7 +332,7 @@ impl Primary {
             .iter()
             .filter(|(_, follower)| follower.is_awaited && follower.waited(awake) >= MAX_EXTRA_DELAY);
         for (peer, id) in overdue.map(|(peer, follower)| (*peer, follower.connection)).collect::<Vec<_>>() {
-            let max_delay = self.max_delay_for(id, awake);
+            let max_delay = self.max_delay_for(node, now, id);
             if self.followers.get_mut(&peer).is_some_and(|follower| follower.skip_if_late(awake, max_delay)) {
                 self.send_lead(node, now, peer);
             }
@@ -337,11 +340,15 @@ impl Primary {
     }
 
     /// Returns the time after which the follower on `id` is late. If the others are as slow, this node is to blame.
-    fn max_delay_for(&self, id: ConnectionId, awake: Duration) -> Duration {
+    fn max_delay_for(&self, node: &Node, now: Now, id: ConnectionId) -> Duration {
+        let awake = node.order.awake;
         let others = self.awaited().filter(|follower| follower.connection != id);
         let fastest =
             others.map(|follower| follower.delay.max(follower.waited(awake))).min().unwrap_or_default();
-        (MAX_EXTRA_DELAY + 2 * fastest).min(PATIENCE)
+        let peer = node.peer_on(id);
+        let mut connections = node.connections.values().filter(|connection| connection.peer_boot_id == peer);
+        let is_heard = connections.any(|connection| now.monotonic < connection.last_received_at + PATIENCE);
+        (MAX_EXTRA_DELAY + 2 * fastest).min(if is_heard { MAX_COMMON_DELAY } else { PATIENCE })
     }
 
     pub(super) fn require_confirmation(&mut self) {
