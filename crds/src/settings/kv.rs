@@ -59,7 +59,7 @@ pub struct KvRedisSettings {
     #[schemars(range(min = 1, max = 65535))]
     pub port: u16,
 
-    /// Acknowledges a write once the reachable peers have it, or after a second. Increments never wait.
+    /// Acknowledges a write once the reachable peers have it, or after a second.
     pub wait_for_peers: bool,
 
     /// Databases, from 0 to 15, whose oldest keys are evicted when the store is full. In database 0, only keys
