@@ -130,11 +130,6 @@ pub(super) enum KvArgsError {
          --plain-text, without protection), or remove --peer, --service-dns-name and {SERVICE_DNS_NAME_ENV}"
     )]
     MissingPeerAuthentication,
-    #[error(
-        "the store has no peers to replicate with; set --peer or --service-dns-name, or remove --shared-key, \
-         --certificate and --plain-text"
-    )]
-    MissingPeers,
 }
 
 impl KvServeArgs {
@@ -170,8 +165,7 @@ impl KvServeArgs {
         };
         let has_peer_auth_mode = self.shared_key.is_some() || self.certificate.is_some() || self.plain_text;
         let peers = match (backends.is_empty(), has_peer_auth_mode) {
-            (true, false) => None,
-            (true, true) => return Err(KvArgsError::MissingPeers),
+            (true, _) => None,
             (false, false) => return Err(KvArgsError::MissingPeerAuthentication),
             (false, true) => Some(self.peers_config(peers_port, backends)),
         };
@@ -284,13 +278,13 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_replication_flags_are_errors() {
+    fn peers_need_authentication_but_not_the_reverse() {
         let from_env = config("", &[(SERVICE_DNS_NAME_ENV, "gossip.shop")]);
         for result in [config("--peer 10.0.0.1", &[]), config("--service-dns-name a", &[]), from_env] {
             assert_eq!(result, Err(KvArgsError::MissingPeerAuthentication));
         }
         for line in ["--shared-key k", "--plain-text", "--certificate a --key b --ca c"] {
-            assert_eq!(config(line, &[]), Err(KvArgsError::MissingPeers), "{line}");
+            assert_eq!(config(line, &[]), config("", &[]), "{line}");
         }
     }
 }
