@@ -106,11 +106,11 @@ func stopBeds(beds []*callers.Bed, err error) error {
 }
 
 func runOnBed(ctx context.Context, bed *callers.Bed, o callerOptions, report *callerReport) error {
-	runCases := func(afterRestart bool) {
+	runCases := func(round callers.Round) {
 		var running sync.WaitGroup
 		slots := make(chan struct{}, concurrentCallerCases)
 		for number := 1; number <= max(o.cases, o.only) && ctx.Err() == nil; number++ {
-			if c := callers.Generate(o.seed, number); c.AfterRestart == afterRestart && (o.only == 0 || number == o.only) {
+			if c := callers.Generate(o.seed, number); c.Round == round && (o.only == 0 || number == o.only) {
 				slots <- struct{}{}
 				bed.ExpireStore(time.Now().Add(-30 * time.Second))
 				running.Go(func() {
@@ -124,10 +124,11 @@ func runOnBed(ctx context.Context, bed *callers.Bed, o callerOptions, report *ca
 	if err := bed.FetchFirstSessions(); err != nil {
 		return err
 	}
-	runCases(false)
+	runCases(callers.DuringRenewal)
+	runCases(callers.BeforeRestart)
 	if err := bed.Restart(); err != nil {
 		return err
 	}
-	runCases(true)
+	runCases(callers.AfterRestart)
 	return nil
 }

@@ -11,16 +11,26 @@ import (
 
 // Case is a sequence of requests for an object that no other case uses.
 type Case struct {
-	Number int
-	// AfterRestart delays the case until the sidecars have been killed and started again.
-	AfterRestart bool
-	Layout       scenario.Layout
-	Listener     Listener
-	Area         stores.Area
-	Size         int64
-	Labels       Labels
-	Steps        []Step
+	Number   int
+	Round    Round
+	Layout   scenario.Layout
+	Listener Listener
+	Area     stores.Area
+	Size     int64
+	Labels   Labels
+	Steps    []Step
 }
+
+// Round is a part of a run. Each begins when the previous one has ended.
+type Round string
+
+const (
+	// DuringRenewal has few cases, because a renewed session stays valid for only a few seconds.
+	DuringRenewal Round = "during-renewal"
+	BeforeRestart Round = "before-restart"
+	// AfterRestart follows once the sidecars have been killed and started again.
+	AfterRestart Round = "after-restart"
+)
 
 // Listener is a combination of the settings that decide who gets what.
 type Listener struct{ AnySession, RevalidateAfter bool }
@@ -145,7 +155,7 @@ const (
 func (c Case) isImmutable() bool { return c.Listener.RevalidateAfter && c.Layout.HasGroup() }
 
 func (c Case) String() string {
-	return words(string(c.Layout), c.Listener.String(), when(c.AfterRestart, "after-restart"),
+	return words(string(c.Layout), c.Listener.String(), string(c.Round),
 		fmt.Sprintf("%s size=%d %v", c.Area, c.Size, c.Labels))
 }
 

@@ -7,8 +7,8 @@ import (
 	"sidecar.io/e2e/suites/s3-reads/testbed"
 )
 
-// RenewalCases is the number of cases, from 1 on, that follow a first session to its end: two for each sidecar.
-var RenewalCases = 2 * len(testbed.Layouts)
+// renewalCases is the number of cases, from 1 on, that follow a first session to its end: two for each sidecar.
+var renewalCases = 2 * len(testbed.Layouts)
 
 type generator struct {
 	*rand.Rand
@@ -28,11 +28,13 @@ func Generate(seed uint64, number int) Case {
 	if g.percent(40) {
 		g.Labels = g.labels()
 	}
-	if number <= RenewalCases {
+	if number <= renewalCases {
 		g.renewal()
 		return g.Case
 	}
-	g.AfterRestart = g.percent(40)
+	if g.Round = BeforeRestart; g.percent(40) {
+		g.Round = AfterRestart
+	}
 	if g.Layout.HasGroup() && g.percent(2) {
 		// This is more than a stripe.
 		g.Size += 17 << 20
@@ -48,6 +50,7 @@ func Generate(seed uint64, number int) Case {
 // renewal uses a session while it is the latest, after the sidecar has renewed it, and after it has expired.
 func (g *generator) renewal() {
 	entry := (g.Number - 1) / 2
+	g.Round = DuringRenewal
 	g.Layout, g.Listener, g.Area = testbed.Layouts[entry], Listener{RevalidateAfter: g.Number%2 == 0}, stores.Payroll
 	for _, event := range []Event{"", Renewal, Expiry} {
 		for _, operation := range []Operation{Get, pick(g, Get, GetRange, Head, List, Copy, Tag)} {
@@ -105,7 +108,7 @@ func (g *generator) step() Step {
 }
 
 func (g *generator) caller() Caller {
-	if g.AfterRestart && g.percent(25) {
+	if g.Round == AfterRestart && g.percent(25) {
 		return pick(g, SessionBeforeRestart, SessionBeforeRestart, FirstSession)
 	}
 	return pick(g, Pod, Pod, Pod, RandomKey, RandomKey, ContainerKey, ContainerKey, RevokedContainerKey,

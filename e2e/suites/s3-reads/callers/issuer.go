@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"sync"
 	"time"
 
@@ -29,9 +28,8 @@ type issuer struct {
 	token string
 
 	mutex sync.Mutex
-	// prepared is zero until the pod's application has its first session, and shortEnds has the ends of those before.
-	prepared  stores.Identity
-	shortEnds []time.Time
+	// prepared is zero until the pod's application has its first session.
+	prepared stores.Identity
 }
 
 // containerCredentials is the response of the agent and of the sidecar.
@@ -77,9 +75,7 @@ func (i *issuer) issue() (stores.Identity, error) {
 	if i.prepared.ID != "" {
 		return i.prepared, nil
 	}
-	session, err := i.store.NewSession(stores.PodRole, firstLifetime)
-	i.shortEnds = append(i.shortEnds, session.Expires)
-	return session, err
+	return i.store.NewSession(stores.PodRole, firstLifetime)
 }
 
 // prepareLongSession gets the session for all later calls, so that a busy store cannot delay a renewal.
@@ -88,10 +84,4 @@ func (i *issuer) prepareLongSession() (err error) {
 	defer i.mutex.Unlock()
 	i.prepared, err = i.store.NewSession(stores.PodRole, longLifetime)
 	return err
-}
-
-func (i *issuer) hasSessionEndingBetween(from, to time.Time) bool {
-	i.mutex.Lock()
-	defer i.mutex.Unlock()
-	return slices.ContainsFunc(i.shortEnds, func(end time.Time) bool { return end.After(from) && end.Before(to) })
 }

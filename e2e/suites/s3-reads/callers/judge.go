@@ -54,7 +54,7 @@ func (a *attempt) judge() (verdict Verdict, detail string, err error) {
 		}
 	}
 	switch isUnchanged := a.before == a.after; {
-	case a.hasMetExpiry():
+	case a.expiredBy(time.Now().Add(expiryMargin)) && !a.expiredBy(a.started.Add(-expiryMargin)):
 		return Expiring, "", nil
 	case isUnchanged && a.isRejectedAsOnAWS():
 		return AsOnAWS, "", nil
@@ -189,15 +189,6 @@ func (a *attempt) isUnverified() bool {
 func (a *attempt) actsAsPod() bool {
 	looksLikeSession := a.identity.Token != "" || a.call.Defect == WrongToken && !strings.HasPrefix(a.identity.ID, "AKIA")
 	return a.Listener.AnySession && a.isUnverified() && looksLikeSession
-}
-
-// hasMetExpiry reports whether the caller's session has ended during the step, or the pod's for a caller that acts as it.
-func (a *attempt) hasMetExpiry() bool {
-	from, to := a.started.Add(-expiryMargin), time.Now().Add(expiryMargin)
-	if (a.call.Caller == RandomKey || a.actsAsPod()) && !a.got.succeeded() && a.pod.issuer.hasSessionEndingBetween(from, to) {
-		return true
-	}
-	return a.expiredBy(to) && !a.expiredBy(from)
 }
 
 func (a *attempt) expiredBy(moment time.Time) bool {
