@@ -104,7 +104,7 @@ impl RefreshingCredentials {
         }
         let _ = timeout(max_wait, self.wait_for_first_fetch()).await;
         self.current().ok_or_else(|| {
-            self.last_error().unwrap_or_else(|| "the first fetch is still in progress".to_owned())
+            self.last_error().unwrap_or_else(|| "a fetch is still in progress".to_owned())
         })
     }
 }
