@@ -103,9 +103,8 @@ impl RefreshingCredentials {
             return Ok(credentials);
         }
         let _ = timeout(max_wait, self.wait_for_first_fetch()).await;
-        self.current().ok_or_else(|| {
-            self.last_error().unwrap_or_else(|| "a fetch is still in progress".to_owned())
-        })
+        self.current()
+            .ok_or_else(|| self.last_error().unwrap_or_else(|| "a fetch is still in progress".to_owned()))
     }
 }
 
