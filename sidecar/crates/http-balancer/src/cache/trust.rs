@@ -2,7 +2,10 @@
 //! did not do it before May 2024 (CVE-2024-36107).
 
 use std::{
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -31,6 +34,8 @@ pub(super) struct RevalidationTrust {
     open_objects: Map<(ServerId, CacheKey), Instant>,
     /// When servers last sent a probe the first byte of an object.
     open_servers: Map<ServerId, Instant>,
+    /// Set once a server has answered a request for the first byte with more, so that a 304 costs less.
+    has_ignored_range: AtomicBool,
     running_probe: Mutex<()>,
 }
 
@@ -73,6 +78,7 @@ impl RevalidationTrust {
             verdicts: Map::new(MAX_SERVERS),
             open_objects: Map::new(MAX_OPEN_OBJECTS),
             open_servers: Map::new(MAX_SERVERS),
+            has_ignored_range: AtomicBool::new(false),
             running_probe: Mutex::default(),
         }
     }
@@ -103,8 +109,13 @@ impl RevalidationTrust {
         self.open_servers.insert(server, Instant::now());
     }
 
-    pub(super) fn forget_open_server(&self, server: ServerId) {
+    pub(super) fn record_ignored_range(&self, server: ServerId) {
         self.open_servers.remove(&server);
+        self.has_ignored_range.store(true, Relaxed);
+    }
+
+    pub(super) fn supports_ranges(&self) -> bool {
+        !self.has_ignored_range.load(Relaxed)
     }
 
     /// Returns `true` if a server's 304 would need a probe, which would probably apply to that object only.

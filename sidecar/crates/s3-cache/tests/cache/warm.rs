@@ -53,9 +53,12 @@ async fn warm_needs_no_credentials_if_listener_signs() {
         json!({"http": [{"name": "s3", "port": port, "sites": sites, "cache": cache}]}).to_string()
     });
     origin.put("/data/a", "content", "no-cache");
-    let command = format!("cache warm data --config {}", sidecar.config_path().display());
+    let command = format!("cache warm data --host localhost --config {}", sidecar.config_path().display());
     let output = run_cli(&command, &[("AWS_EC2_METADATA_DISABLED", "true")]).await;
     assert_eq!(status_and_output(&output), (true, "s3: 1 object is cached".to_owned()));
+    // This origin ignores ranges, so it has been asked for a first byte only once.
+    let (_, status, _) = send(sidecar.address, "GET", "/data/a", &[], "").await;
+    assert_eq!(status, "sidecar; fwd=stale; fwd-status=304");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

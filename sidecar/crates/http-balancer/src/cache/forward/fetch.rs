@@ -202,7 +202,8 @@ impl CacheForwarder<'_> {
             // Another sidecar may have stored this request's own variant.
             let _ = self.storage.start_index_lookup(variant);
         }
-        if (needs_all_headers || self.cache.signs_as_pod() || self.expects_probe())
+        let is_pod_endpoint = self.cache.signs_as_pod() && self.cache.trust.supports_ranges();
+        if (needs_all_headers || is_pod_endpoint || self.expects_probe())
             && let Some(resume) = self.first_byte_plan(cached)
         {
             return self.confirm_with_first_byte(cached, resume, read).await;

@@ -18,7 +18,8 @@ impl CacheForwarder<'_> {
     /// also shows headers that are new.
     pub(super) fn needs_all_headers(&self, cached: &ObjectRecord) -> bool {
         cached.version.is_strong
-            && (self.upstream_request.is_signed_by_sidecar() || cached.volatility() != Volatility::Constant)
+            && (self.upstream_request.is_signed_by_sidecar() && self.cache.trust.supports_ranges()
+                || cached.volatility() != Volatility::Constant)
     }
 
     /// Returns how to request the first byte, unless a signature rules that out.
@@ -36,7 +37,7 @@ impl CacheForwarder<'_> {
             .map(ResumePlan::with_free_range)
     }
 
-    /// Like [`Self::confirm`], but returns a 206.
+    /// Like [`Self::confirm`], but returns a 206, or the 200 of a server that ignores ranges.
     pub(super) async fn confirm_with_first_byte(
         &mut self,
         cached: &ObjectRecord,
@@ -57,10 +58,10 @@ impl CacheForwarder<'_> {
         exchange.record_status(response.status);
         self.discard_body(exchange, &response).await;
         if let Some(server) = exceeds_first_byte(&response).then(|| self.last_server()).flatten() {
-            self.cache.trust.forget_open_server(server);
+            self.cache.trust.record_ignored_range(server);
         }
-        let is_confirmed =
-            resume.match_part(&response, &FIRST_BYTE).is_some() && cached.version.is_confirmed_by(&response);
+        let is_confirmed = resume.match_containing(&response, &FIRST_BYTE).is_some()
+            && cached.version.is_confirmed_by(&response);
         Ok(if is_confirmed { Ok(response) } else { Err(Unconfirmed::Repeat(MissReason::Changed)) })
     }
 }

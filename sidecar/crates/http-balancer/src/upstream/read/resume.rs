@@ -170,7 +170,7 @@ impl ResumePlan {
     }
 
     /// Returns the range of `response` if it includes `part`, as it does if the backend does not support ranges.
-    pub(super) fn match_containing(&self, response: &ResponseHead, part: &Range<u64>) -> Option<Range<u64>> {
+    pub(crate) fn match_containing(&self, response: &ResponseHead, part: &Range<u64>) -> Option<Range<u64>> {
         let (range, size) = match (&self.opaque_format, response.status, response.framing) {
             (None, ..) => body_range(response)?,
             (Some(format), 200, Framing::Length(length)) if *format == body_format(response) => {
