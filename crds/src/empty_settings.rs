@@ -58,7 +58,7 @@ const FEATURE_SETTINGS: [(&str, &[&str]); 25] = [
     ("spec.http.sites.tls", &["clientCertificate", "clientCertificateSecret"]),
     ("spec.http.tracing", &["export"]),
     ("spec.injection", &["proxy", "rollout"]),
-    ("spec.kv", &["peers", "redis", "snapshot"]),
+    ("spec.kv", &["peers", "redis", "snapshot", "snapshotBucket"]),
     ("spec.s3.cache", &["group", "members"]),
     ("spec.s3.cache.group", &["members"]),
     ("spec.tcp", &["accessLog", "rebalance", "service"]),

@@ -3,8 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{KvSettings, WeightedSource, form::MAX_BACKEND_SOURCES, is_default, loopback};
-use crate::{names::KV_PEERS_PORT, units::ListenAddress};
+use super::{KvBucketSettings, KvSettings, WeightedSource, form::MAX_BACKEND_SOURCES, is_default, loopback};
+use crate::{
+    names::KV_PEERS_PORT,
+    units::{Duration, ListenAddress},
+};
 
 /// An in-memory key-value store that the application accesses over HTTP and that replicates to its peers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -32,6 +35,37 @@ pub struct KvStore {
     /// Peers to replicate with. If unset, the store is standalone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peers: Option<KvPeers>,
+
+    /// Keeps encrypted snapshots in an S3 bucket. A store without running peers restores them before it is ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_bucket: Option<KvBucket>,
+}
+
+/// A bucket for snapshots, and the files with its keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct KvBucket {
+    #[serde(flatten)]
+    pub settings: KvBucketSettings,
+
+    /// File with the key that encrypts the snapshots, of at least 16 bytes.
+    #[schemars(length(min = 1, max = 1024))]
+    pub seal_key_file: String,
+
+    /// File with the access key ID. If this and secretKeyFile are unset, credentials come from the AWS environment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub access_key_file: Option<String>,
+
+    /// File with the secret access key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub secret_key_file: Option<String>,
+
+    /// PEM file with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub ca_file: Option<String>,
 }
 
 /// The peers of a store. Exactly one of `identity`, `certificate`, `sharedKeyFile` and `plainText` must be
@@ -70,6 +104,10 @@ pub struct KvPeers {
     /// and write all data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub plain_text: bool,
+
+    /// Time after which a new store starts without the data of peers that do not respond. If unset, it waits for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sync_timeout: Option<Duration>,
 }
 
 /// Identity-based peer authentication. Has no options.
@@ -125,6 +163,7 @@ impl Default for KvStore {
             group: "default".to_owned(),
             digest_key: None,
             peers: None,
+            snapshot_bucket: None,
         }
     }
 }

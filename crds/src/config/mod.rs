@@ -38,7 +38,7 @@ pub use files::{
 pub use form::{HttpListener, L4Site, ResolvedTypes, Site, TcpListener, TcpRoute, UdpListener};
 pub use identity::Identity;
 pub use jwt::{Jwks, JwksFile, Jwt};
-pub use kv::{KvCertificate, KvIdentity, KvPeers, KvStore, SnapshotDirectory};
+pub use kv::{KvBucket, KvCertificate, KvIdentity, KvPeers, KvStore, SnapshotDirectory};
 pub use mesh::{Mesh, MeshPort, MeshProtocol, MeshService};
 pub use oauth2_proxy::{
     AllowedEmails, CodeChallengeMethod, GitlabProject, GoogleDefaultCredentials, LoginCookies, LoginHeaders,

@@ -57,6 +57,7 @@ codes! {
         CacheDegraded: Error, "responses-are-not-cached", "is degraded";
         StoreFull: Error, "the-key-value-store", "is full";
         StoreIsolated: Error, "the-key-value-store", "is cut off from its peers";
+        StoreBucketFailing: Error, "the-key-value-store", "cannot use its bucket";
     }
     Backend {
         ListenerRejected: Error, "backends", "cannot be opened";

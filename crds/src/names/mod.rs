@@ -95,6 +95,11 @@ pub mod volumes {
     /// Environment variable that divides the cache volume among listeners, as `LISTENER=BYTES,...`. The volume
     /// cannot grow, so these shares cap the capacities that later policy edits set.
     pub const CACHE_SHARES_VARIABLE: &str = "SIDECAR_CACHE_SHARES";
+    /// Volume on the node's disk that keeps the key-value store across restarts of the sidecar.
+    pub const STORE: &str = "sidecar-store";
+    pub const STORE_PATH: &str = "/var/lib/sidecar-store";
+    /// Environment variable that tells the sidecar where that volume is mounted.
+    pub const STORE_VARIABLE: &str = "SIDECAR_STORE_DIR";
 }
 
 /// Names used to serve AWS credentials to the pod's containers, including the standard SDK environment
@@ -164,6 +169,8 @@ pub mod annotations {
     pub const APP_LISTEN_ADDRESS: &str = "sidecar.io/listens-on";
     /// Set it to `"false"` to keep a meshed pod's probes and hooks on the ports that accept plaintext.
     pub const REWRITE_PROBES: &str = "sidecar.io/rewrite-probes";
+    /// The name of a store that the workload's older pods have, and that this pod may leave behind.
+    pub const DISCARD_STORE: &str = "sidecar.io/discard-store";
     /// On a Namespace: comma-separated namespaces whose policies may use its Services, or `*`.
     pub const EXPORT_TO: &str = "sidecar.io/export-to";
     /// On a ServiceAccount: `"true"` tells `check` that it has an EKS Pod Identity association.

@@ -5,14 +5,15 @@ use std::ops::Deref;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::injection::MOUNT_PATH_PATTERN;
-use crate::settings::KvSettings;
+use super::{SecretKeyReference, SecretReference, injection::MOUNT_PATH_PATTERN};
+use crate::settings::{KvBucketSettings, KvSettings};
 
 /// Matches the name of a store or cache, which is like that of a policy.
 pub(super) const DATA_NAME_PATTERN: &str = r"^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$";
 
 /// An in-memory key-value store in each sidecar, with an HTTP API for the application.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct KvSpec {
     /// Name of the store, which all policies in the namespace that use this name share. Defaults to the
     /// policy's name. To keep the data when you rename a policy, set this to the former name, which is
@@ -23,6 +24,26 @@ pub struct KvSpec {
 
     #[serde(flatten)]
     pub settings: KvSettings<SnapshotMount>,
+
+    /// Keeps encrypted snapshots in an S3 bucket, so that the data outlives all pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_bucket: Option<KvBucketSpec>,
+}
+
+/// A bucket for snapshots, and the Secrets with its keys.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct KvBucketSpec {
+    #[serde(flatten)]
+    pub settings: KvBucketSettings,
+
+    /// Secret whose `sealKey`, of at least 16 random bytes, encrypts the snapshots. `accessKey` and `secretKey`
+    /// authenticate to the store; if they are missing, the pod's identity is used.
+    pub credentials_secret: SecretReference,
+
+    /// Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_secret: Option<SecretKeyReference>,
 }
 
 impl Deref for KvSpec {

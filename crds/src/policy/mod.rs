@@ -52,7 +52,7 @@ pub use injection::{
 pub use jwt::{JwksSecret, JwksSource, JwtSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::CustomResource;
-pub use kv::{KvSpec, SnapshotMount};
+pub use kv::{KvBucketSpec, KvSpec, SnapshotMount};
 pub use login::{
     CLIENT_ID_FIELD, CLIENT_SECRET_FIELD, COOKIE_SECRET_FIELD, ExternalAuthSpec, OidcClientSource, OidcSpec,
     PasswordsSecret, PasswordsSource,

@@ -204,7 +204,7 @@ pub enum KmsObjectPolicy {
     Allow,
 }
 
-fn default_region() -> String {
+pub(super) fn default_region() -> String {
     "us-east-1".to_owned()
 }
 

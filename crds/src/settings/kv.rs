@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{
     names::KV_PEERS_PORT,
-    units::{ByteSize, Duration},
+    units::{BucketName, ByteSize, Duration, HttpUrl},
 };
 
 /// Default port of the HTTP API.
@@ -88,6 +88,38 @@ pub struct KvSnapshotSettings<D> {
     pub location: D,
 
     /// Interval between snapshots. A snapshot is also written at shutdown.
+    #[serde(default = "default_snapshot_interval")]
+    pub interval: Duration,
+}
+
+/// The bucket with a store's snapshots.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(extend("x-kubernetes-validations" = [json!({
+    "rule": "duration(self.interval) >= duration('1s')",
+    "message": "interval must be at least 1s",
+    "refusedIf": "`interval` is less than 1s",
+})]))]
+pub struct KvBucketSettings {
+    /// Name of an existing bucket.
+    pub name: BucketName,
+
+    /// URL of an S3-compatible store, such as `http://minio:9000`. Defaults to AWS's endpoint for `region`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<HttpUrl>,
+
+    /// Region of the bucket.
+    #[serde(default = "super::cache::default_region")]
+    #[schemars(length(min = 1, max = 64))]
+    pub region: String,
+
+    /// Folder in the bucket, under which each store has its own. In a policy, it defaults to the UID of the namespace
+    /// `kube-system`, so that clusters do not share their data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    pub prefix: Option<String>,
+
+    /// Interval between snapshots while the data changes. A pod also writes one when it stops.
     #[serde(default = "default_snapshot_interval")]
     pub interval: Duration,
 }

@@ -70,7 +70,10 @@ pub use jwt::{
     MAX_JWKS_REFRESH_INTERVAL, MAX_JWT_LEEWAY, MIN_JWKS_REFRESH_INTERVAL,
 };
 pub(crate) use jwt::{MAX_CLAIM_HEADERS, MAX_CLAIMS};
-pub use kv::{DEFAULT_KV_PORT, KvRedisSettings, KvSettings, KvSnapshotSettings, MAX_KV_SIZE, MIN_KV_SIZE};
+pub use kv::{
+    DEFAULT_KV_PORT, KvBucketSettings, KvRedisSettings, KvSettings, KvSnapshotSettings, MAX_KV_SIZE,
+    MIN_KV_SIZE,
+};
 pub use l4_site::L4Site;
 pub(crate) use limits::MAX_RATE_LIMITS;
 pub use limits::{MAX_RATE_LIMIT_PERIOD, RateLimit, RateLimitScope};

@@ -44,6 +44,9 @@ var cases = []benchmark{
 	{"hash", measureLargeHash, []figure{
 		{"Bytes per peer for an HSET in a hash of 100,000 fields", 0, target{limit: 1000}},
 	}},
+	{"message", measureMessages, []figure{
+		{"p99 of a message to subscribers in 12 pods, in ms", 2, target{limit: 5}},
+	}},
 	{"restart", measureRestarts, []figure{
 		{"Longest write while each of 5 pods is replaced, in ms", 0, target{limit: 100}},
 	}},
@@ -151,6 +154,44 @@ func measureLargeHash(p program) ([]float64, error) {
 	// What is sent after a write's reply belongs to its cost too.
 	time.Sleep(settling)
 	return []float64{(s.replicatedBytes() - before) / l.count() / (pods - 1)}, err
+}
+
+// measureMessages times each message until the last of its subscribers has it.
+func measureMessages(p program) ([]float64, error) {
+	s, err := p.start(12, false)
+	if err != nil {
+		return nil, err
+	}
+	defer s.close()
+	// The last client publishes, in a pod other than the primary.
+	var clients []*stores.Client
+	for _, address := range append(s.addresses, s.addresses[1]) {
+		client, err := stores.Dial(address)
+		if err != nil {
+			return nil, err
+		}
+		defer client.Close()
+		clients = append(clients, client)
+	}
+	subscribers, publisher := clients[:len(s.addresses)], clients[len(s.addresses)]
+	for _, subscriber := range subscribers {
+		_, failure := subscriber.Do([]string{"SUBSCRIBE", "news"})
+		err = errors.Join(err, failure)
+	}
+	var l load
+	for end := time.Now().Add(*duration); err == nil && time.Now().Before(end); {
+		started := time.Now()
+		err = publisher.Send([]string{"PUBLISH", "news", value})
+		for _, subscriber := range subscribers {
+			_, failure := subscriber.Receive()
+			err = errors.Join(err, failure)
+		}
+		l.latencies = append(l.latencies, time.Since(started))
+		_, failure := publisher.Receive()
+		err = errors.Join(err, failure)
+	}
+	slices.Sort(l.latencies)
+	return []float64{l.percentile(99)}, err
 }
 
 // measureRestarts replaces the oldest pod five times. Meanwhile, each of the others has a client that must not fail.

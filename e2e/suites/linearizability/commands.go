@@ -43,11 +43,20 @@ func (e *execution) run(name string, arguments []string) any {
 	case "SETNX":
 		return oneIf(e.set(key, arguments[0], "NX") != nil)
 	}
-	switch isForHashes := name[0] == 'H'; {
-	case value.exists() && value.isHash() != isForHashes:
+	kind := name[0]
+	if !strings.ContainsRune("HSZ", rune(kind)) || name == "STRLEN" {
+		kind = 0
+	}
+	if value.exists() && value.kind != kind {
 		return wrongType
-	case isForHashes:
+	}
+	switch value.kind = kind; kind {
+	case 'H':
 		return e.runOnHash(name, key, value, arguments)
+	case 'S':
+		return e.runOnSet(name, key, value, arguments)
+	case 'Z':
+		return e.runOnSortedSet(name, key, value, arguments)
 	}
 	return e.runOnString(name, key, value, arguments)
 }
@@ -126,7 +135,7 @@ func (e *execution) rename(from, to string, mayReplace bool) any {
 func (e *execution) set(key, text string, options ...string) any {
 	old := e.lookUp(key)
 	has := func(option string) bool { return slices.Contains(options, option) }
-	if has("GET") && old.isHash() {
+	if has("GET") && old.isCollection() {
 		return wrongType
 	}
 	var reply any
@@ -316,8 +325,8 @@ func (e *execution) timeLeft(value entry, isInSeconds bool) any {
 
 func typeOf(value entry) stores.Status {
 	switch {
-	case value.isHash():
-		return "hash"
+	case value.isCollection():
+		return map[byte]stores.Status{'H': "hash", 'S': "set", 'Z': "zset"}[value.kind]
 	case value.exists():
 		return "string"
 	}

@@ -6,7 +6,9 @@ type keyspace [len(keyNames)]entry
 
 // entry is the value of a key. No value is empty, so an empty text or field is a missing one.
 type entry struct {
-	text     string
+	text string
+	// kind is the first letter of the commands for its fields: H, S or Z. A set's fields are "1".
+	kind     byte
 	fields   [len(fieldNames)]string
 	deadline span
 	// isExpired is true once a write has found the key expired. Other pods may show it for the transit time.
@@ -16,9 +18,9 @@ type entry struct {
 // span holds a time that is known only roughly. A key without a deadline has the zero value.
 type span struct{ earliest, latest time.Duration }
 
-func (e entry) isHash() bool { return e.fields != [len(fieldNames)]string{} }
+func (e entry) isCollection() bool { return e.fields != [len(fieldNames)]string{} }
 
-func (e entry) exists() bool { return e.text != "" || e.isHash() }
+func (e entry) exists() bool { return e.text != "" || e.isCollection() }
 
 func (e entry) hasDeadline() bool { return e.deadline != span{} }
 

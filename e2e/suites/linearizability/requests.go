@@ -27,21 +27,22 @@ const scriptSource = `local replies = {}
 for index, command in ipairs(cjson.decode(ARGV[1])) do replies[index] = redis.pcall(unpack(command)) end
 return replies`
 
-// longSuffix stands for longPadding in a history. One such value makes the store keep a hash by field.
+// longSuffix stands for longPadding in a history. One such value makes the store keep a collection by field.
 const longSuffix = "..."
 
 var longPadding = strings.Repeat("x", 66_000)
 
 var (
 	keyNames   = [...]string{"a", "b", "c"}
-	fieldNames = [...]string{"f", "g", "h"}
+	fieldNames = [...]string{"f", "g", "h", "i" + longSuffix}
 )
 
 // In these templates, generator.fill replaces the words in lower case.
 var (
 	readTemplates = strings.Split("GET key,GET key,GET key,MGET key key key,STRLEN key,GETRANGE key 1 4,"+
 		"EXISTS key key,TYPE key,TTL key,PTTL key,PTTL key,DBSIZE,KEYS *,SCAN 0,HGET key field,HMGET key field field,"+
-		"HGETALL key,HGETALL key,HKEYS key,HVALS key,HLEN key,HEXISTS key field,HSCAN key 0", ",")
+		"HGETALL key,HGETALL key,HKEYS key,HVALS key,HLEN key,HEXISTS key field,HSCAN key 0,"+
+		"SMEMBERS key,SISMEMBER key member,SCARD key,ZRANGE key 0 -1,ZSCORE key member,ZCARD key", ",")
 	stringTemplates = strings.Split("SET key value,SET key value NX,SET key value XX,SET key value GET,"+
 		"SET key value NX PX millis,SET key value XX GET KEEPTTL,SET key value PX millis,SET key value EX seconds,"+
 		"SET key value PXAT unixmillis,SETEX key seconds value,PSETEX key millis value,SETNX key value,"+
@@ -51,6 +52,8 @@ var (
 	hashTemplates = strings.Split("HSET key field value,HSET key field long,HSET key field value field value,"+
 		"HMSET key field value field value,HSETNX key field value,HINCRBY key field amount,HINCRBY key field amount,"+
 		"HINCRBYFLOAT key field 0.5,HDEL key field,HDEL key field field", ",")
+	setTemplates = strings.Split("SADD key member,SADD key member member,SREM key member,ZADD key amount member,"+
+		"ZADD key amount member,ZINCRBY key amount member,ZREM key member,ZREMRANGEBYSCORE key 0 amount,ZPOPMIN key", ",")
 	keyTemplates = strings.Split("DEL key,DEL key,DEL key key,UNLINK key,RENAME key key,RENAMENX key key,"+
 		"EXPIRE key seconds,PEXPIRE key millis,PEXPIRE key millis NX,PEXPIRE key millis XX,PEXPIRE key millis GT,"+
 		"PEXPIRE key millis LT,PEXPIRE key 0,EXPIREAT key unixseconds,PEXPIREAT key unixmillis,PERSIST key", ",")
@@ -125,7 +128,7 @@ type workload struct {
 func newWorkload(seed uint64, omitted []string) workload {
 	random := rand.New(rand.NewPCG(seed, 1))
 	w := workload{seed: seed, database: random.IntN(3) / 2, omitted: omitted, writes: flushTemplates}
-	for _, templates := range [][]string{stringTemplates, hashTemplates, keyTemplates} {
+	for _, templates := range [][]string{stringTemplates, hashTemplates, setTemplates, keyTemplates} {
 		w.writes = slices.Concat(w.writes, slices.Repeat(templates, 1<<random.IntN(5)))
 	}
 	if w.database != 0 {
@@ -201,6 +204,8 @@ func (g *generator) fill(template string) []string {
 		case "key":
 			words[index] = pick(g.random, keyNames[:])
 		case "field":
+			words[index] = pick(g.random, fieldNames[:3])
+		case "member":
 			words[index] = pick(g.random, fieldNames[:])
 		case "value":
 			words[index] = pick(g.random, []string{"", "", "", "v"}) + g.uniqueNumber()

@@ -22,7 +22,16 @@ from harness import REPO, tool
 from servers import Store, output, prepare_group, start_group, start_valkey, wait_until
 
 HERE = Path(__file__).parent
-NODE_PACKAGES = ["express-rate-limit@8.7.6", "ioredis@6.2.0", "rate-limit-redis@6.0.1", "rate-limiter-flexible@11.7.1"]
+NODE_PACKAGES = [
+    "@socket.io/redis-adapter@8.3.0",
+    "express-rate-limit@8.7.6",
+    "ioredis@6.2.0",
+    "rate-limit-redis@6.0.1",
+    "rate-limiter-flexible@11.7.1",
+    "redis-semaphore@5.8.0",
+    "socket.io@4.8.4",
+    "socket.io-client@4.8.4",
+]
 
 
 def comparison(stack: ExitStack, sidecar: str) -> None:
@@ -53,7 +62,7 @@ def libraries(stack: ExitStack, sidecar: str) -> None:
     stores = start_group(stack, sidecar, 3)
     sources = HERE / "libraries"
     packages = stack.enter_context(tempfile.TemporaryDirectory())
-    output("npm", "install", "--silent", "--ignore-scripts", "--prefix", packages, *NODE_PACKAGES)
+    output("npm", "install", "--silent", "--ignore-scripts", "--legacy-peer-deps", "--prefix", packages, *NODE_PACKAGES)
     spring = f"{tool('spring-data-redis')}/*:{tool('spring-session')}/*"
     programs = {
         "Laravel": ["php", sources / "laravel.php"],
@@ -61,6 +70,13 @@ def libraries(stack: ExitStack, sidecar: str) -> None:
         "django-redis": [sys.executable, sources / "django_redis_site.py"],
         "Flask-Limiter": [sys.executable, sources / "flask_limiter_site.py"],
         "rate-limit-redis, rate-limiter-flexible": ["node", shutil.copy(sources / "limiters.cjs", packages)],
+        "Socket.IO, redis-semaphore": ["node", shutil.copy(sources / "sockets.cjs", packages)],
+        "Symfony": ["php", sources / "symfony.php"],
+        "Channels, cacheops, requests-cache": [
+            tool("python-clients", str(sources / "requirements.txt")),
+            sources / "django_extras.py",
+        ],
+        "Redisson": ["java", "-cp", f"{tool('redisson')}/*", sources / "RedissonLock.java"],
         "Spring": ["java", "-cp", spring, sources / "Spring.java"],
     }
     for name, program in programs.items():

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use crds::names;
 use e2e::{
+    Namespace,
     heartbeats::{
         REPLICATION_TIMEOUT, ensure_converged, fetch_heartbeats, heartbeat_deployment, kv_policy,
         wait_for_replication, written_counts,
@@ -75,6 +76,71 @@ async fn named_store_survives_rename_and_rollback() -> Result<()> {
             ensure_converged(ns, &pods).await?;
         }
         Ok(())
+    })
+    .await
+}
+
+/// Runs `kubectl sidecar kv VERB deploy/web kept`, followed by `rest`.
+async fn on_key(ns: &Namespace, verb: &str, rest: &str) -> Result<String> {
+    ns.plugin(format!("kv {verb} deploy/web kept {rest}").trim()).await
+}
+
+#[tokio::test]
+async fn only_pod_keeps_its_data_through_a_kill_and_a_blocked_rollout() -> Result<()> {
+    with_namespace("blocked", async |ns| {
+        ns.apply_policy(&kv_policy("web")).await?;
+        ns.apply(&[heartbeat_deployment("web", 1)]).await?;
+        let old = ns.wait_for_rollout("web").await?.remove(0);
+        on_key(ns, "put", "value").await?;
+        ns.kill_container(&old.name_any(), names::SIDECAR_CONTAINER).await?;
+        let is_kept =
+            async || Ok(on_key(ns, "get", "").await.is_ok_and(|value| value.trim() == "value").then_some(()));
+        eventually(REPLICATION_TIMEOUT * 2, "the key after the kill", is_kept).await?;
+
+        ns.set_packet_filter(&old, "input", "tcp dport 15471 iifname != lo drop").await?;
+        ns.set_packet_filter(&old, "output", "tcp dport 15471 oifname != lo drop").await?;
+        ns.kubectl(&["rollout", "restart", "deployment/web"], "").await?.require_success()?;
+        let status = ns.kubectl(&["rollout", "status", "deployment/web", "--timeout=50s"], "").await?;
+        ensure!(status.require_success().is_err(), "the rollout should wait for the data");
+        eventually(REPLICATION_TIMEOUT * 4, "the reason", async || {
+            let report = ns.plugin("check").await.unwrap_or_else(|error| format!("{error:#}"));
+            Ok(report.contains("so that a rollout does not erase its data").then_some(()))
+        })
+        .await?;
+        for hook in ["input", "output"] {
+            ns.set_packet_filter(&old, hook, "accept").await?;
+        }
+        ensure!(ns.wait_for_rollout("web").await?[0].name_any() != old.name_any());
+        eventually(REPLICATION_TIMEOUT, "the key after the rollout", is_kept).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn renamed_policy_stops_the_rollout_until_the_store_is_discarded() -> Result<()> {
+    with_namespace("discard", async |ns| {
+        ns.apply_policy(&kv_policy("web")).await?;
+        ns.apply(&[heartbeat_deployment("web", 1)]).await?;
+        ns.wait_for_rollout("web").await?;
+        on_key(ns, "put", "value").await?;
+        ns.kubectl(&["delete", "sidecarpolicy", "web"], "").await?.require_success()?;
+        ns.apply_policy(&kv_policy("shop")).await?;
+        let renamed = with_pod_annotation(heartbeat_deployment("web", 1), names::annotations::POLICY, "shop");
+        ns.apply(std::slice::from_ref(&renamed)).await?;
+        eventually(REPLICATION_TIMEOUT, "the rejection", async || {
+            let conditions = ["get", "deployment/web", "-o=jsonpath={.status.conditions}"];
+            Ok(ns
+                .kubectl(&conditions, "")
+                .await?
+                .require_success()?
+                .stdout
+                .contains("`kv.name: web`")
+                .then_some(()))
+        })
+        .await?;
+        ensure!(on_key(ns, "get", "").await?.trim() == "value");
+        ns.apply(&[with_pod_annotation(renamed, names::annotations::DISCARD_STORE, "web")]).await?;
+        ns.wait_for_rollout("web").await.map(drop)
     })
     .await
 }

@@ -277,6 +277,12 @@ async fn decide(
     if let Some(services) = services.fetch_missing(policies).await {
         decision = decide_with_services(shared, mode, admission, &cluster, &services).await?;
     }
+    if let (InjectDecision::Inject { policy, .. }, Some(index), false) =
+        (&decision, policies.index(), mode.warn_only)
+        && let Err(error) = index.check_store_succession(&admission.namespace, &admission.object, policy)
+    {
+        return Ok(InjectDecision::Deny { error });
+    }
     let is_namespace_opt_in = mode.namespace_opt_in && admission.lacks_inject_annotation();
     Ok(if is_namespace_opt_in {
         decision.skip_instead_of_deny_for_namespace_opt_in(&admission.object)

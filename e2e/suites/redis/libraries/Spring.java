@@ -5,8 +5,10 @@ import org.springframework.data.redis.cache.RedisCacheManager;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 import org.springframework.data.redis.core.RedisTemplate;
 import org.springframework.data.redis.serializer.RedisSerializer;
+import org.springframework.session.FindByIndexNameSessionRepository;
 import org.springframework.session.Session;
 import org.springframework.session.SessionRepository;
+import org.springframework.session.data.redis.RedisIndexedSessionRepository;
 import org.springframework.session.data.redis.RedisSessionRepository;
 
 /** Uses Spring Session, Spring Cache and RedisTemplate. Each argument is the port of one pod. */
@@ -14,6 +16,11 @@ public class Spring {
     public static void main(String[] ports) {
         List<LettuceConnectionFactory> pods = Arrays.stream(ports).map(Spring::connect).toList();
         logIn(pods.stream().map(Spring::sessions).toList());
+
+        List<RedisIndexedSessionRepository> indexed = pods.stream()
+                .map(pod -> new RedisIndexedSessionRepository(template(pod, RedisSerializer.string()))).toList();
+        logIn(indexed);
+        findByUser(indexed);
 
         List<Cache> caches = pods.stream().map(pod -> RedisCacheManager.create(pod).getCache("products")).toList();
         caches.get(0).put(1, "book");
@@ -41,6 +48,16 @@ public class Spring {
         System.out.println(session.getAttribute("user") + " " + session.getAttribute("cart"));
         pods.get(2).deleteById(id);
         System.out.println(pods.get(0).findById(anonymousId) + " " + pods.get(0).findById(id));
+    }
+
+    static <S extends Session> void findByUser(List<? extends FindByIndexNameSessionRepository<S>> pods) {
+        for (var pod : pods) {
+            S session = pod.createSession();
+            session.setAttribute(FindByIndexNameSessionRepository.PRINCIPAL_NAME_INDEX_NAME, "bob");
+            pod.save(session);
+        }
+        pods.get(1).deleteById(pods.get(0).findByPrincipalName("bob").keySet().iterator().next());
+        System.out.println(pods.get(2).findByPrincipalName("bob").size());
     }
 
     static LettuceConnectionFactory connect(String port) {

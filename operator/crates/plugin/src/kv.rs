@@ -11,7 +11,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use crds::{names::SIDECAR_CONTAINER, units::Duration};
-use kv_export::{InvalidLine, read_records};
+use kv_export::{InvalidLine, RedisImportArgs, read_records, redis_url};
 use terminal_output::{data_stdout, stderr, stdout};
 
 use super::{
@@ -70,13 +70,15 @@ enum KvAction {
     List(PrefixArgs),
     /// Print keys with their values and TTLs, as JSON lines
     Export(PrefixArgs),
-    /// Write the keys of an exported file, and keep all other keys
+    /// Write the keys of an exported file or of a Redis server, and keep all other keys
     Import {
         #[command(flatten)]
         store: StoreArgs,
-        /// File written by export, or - for standard input
-        #[arg(default_value = "-")]
+        /// File written by export, - for standard input, or the URL at which the pod reaches a Redis server
+        #[arg(default_value = "-", value_name = "SOURCE")]
         file: PathBuf,
+        #[command(flatten)]
+        redis: RedisImportArgs,
     },
 }
 
@@ -153,8 +155,30 @@ impl KvSession {
             KvAction::Delete { key, .. } => exec(&["conf", "delete"], key, Input::None),
             KvAction::List(args) => self.exec(&["conf", "list"], &args.prefix, Input::None, stdout()),
             KvAction::Export(args) => exec(&["kv", "export"], &args.prefix, Input::None),
-            KvAction::Import { file, .. } => self.import(file),
+            KvAction::Import { file, redis, .. } => match redis_url(file) {
+                Some(url) => self.import_from_redis(url, redis),
+                None => self.import(file),
+            },
         }
+    }
+
+    /// The URL is no argument, because the API server's audit log would record its password.
+    fn import_from_redis(&self, url: &str, flags: &RedisImportArgs) -> Result<ExitCode, KvError> {
+        let mut kubectl = Command::new("kubectl");
+        kubectl.args(["exec", "-i"]).args(&self.exec_args).args([
+            "--",
+            "/sidecar",
+            "kv",
+            "import",
+            "--url-on-stdin",
+        ]);
+        kubectl.arg(format!("--redis-port={}", flags.redis_port)).args(flags.follow.then_some("--follow"));
+        kubectl.args(flags.skip_unsupported.then_some("--skip-unsupported"));
+        let mut child = kubectl.stdin(Stdio::piped()).spawn().map_err(KvError::Kubectl)?;
+        // The import runs for as long as its input stays open. If kubectl has exited, its own error explains why.
+        let mut stdin = child.stdin.take();
+        drop(stdin.as_mut().map(|stdin| writeln!(stdin, "{url}")));
+        Ok(if child.wait()?.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
     fn import(&self, path: &Path) -> Result<ExitCode, KvError> {

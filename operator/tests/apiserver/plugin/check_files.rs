@@ -168,6 +168,10 @@ fn mesh_is_checked_for_pods_that_would_get_it() -> Result<()> {
 
 #[test]
 fn edits_are_compared_with_previous_release() -> Result<()> {
+    const BUCKET: &str = "kv: {snapshotBucket: {name: backups, credentialsSecret: {name: store}}}";
+    let scaled_to_zero = |fields: &str| {
+        deployment(OPT_IN).replace("spec: {template", "spec: {replicas: 0, template") + &policy("web", fields)
+    };
     let release =
         |name: &str, fields: &str| deployment(OPT_IN) + &service("api", "port: 80") + &policy(name, fields);
     let edit = |old: &str, new: &str, expected| (release("web", new), release("web", old), expected);
@@ -197,6 +201,15 @@ fn edits_are_compared_with_previous_release() -> Result<()> {
                 .replace("spec: {template", "spec: {strategy: {type: Recreate}, template"),
             release("web", "kv: {}"),
             vec![("BAD", "an update stops all pods first")],
+        ),
+        (scaled_to_zero("kv: {}"), release("web", "kv: {}"), vec![("BAD", "all its pods would stop")]),
+        (scaled_to_zero(BUCKET), release("web", "kv: {}"), vec![("BAD", "first roll out kv.snapshotBucket")]),
+        (scaled_to_zero(BUCKET), release("web", BUCKET), vec![("ok", "injected by policy web")]),
+        (scaled_to_zero("kv: {}"), scaled_to_zero("kv: {}"), vec![("ok", "injected by policy web")]),
+        (
+            deployment("").replace("name: web", "name: other"),
+            release("web", "kv: {}"),
+            vec![("BAD", "all its pods would stop")],
         ),
         edit("kv: {}", "kv: {maxSize: 8Mi}", vec![("BAD", "kv.maxSize falls from 64Mi to 8Mi")]),
         edit("kv: {}", CAPTURE_API, vec![("BAD", "would lose the data of store web")]),

@@ -41,7 +41,10 @@ use self::{
 pub use self::{
     decision::{AuthCheck, AuthContext, AuthDecision, AuthMethod, StoredSession},
     jwt::{DESCRIPTORS, JwksRegistry, TokenCache},
-    oidc::{DESCRIPTORS as LOGIN_DESCRIPTORS, OidcClients, oauth2_proxy::command as oauth2_proxy},
+    oidc::{
+        DESCRIPTORS as LOGIN_DESCRIPTORS, OidcClients, connect_to_redis,
+        oauth2_proxy::command as oauth2_proxy,
+    },
 };
 
 /// How long reauthorization of an in-flight request may wait for an unavailable key set or authorization

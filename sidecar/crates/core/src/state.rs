@@ -1,5 +1,5 @@
 //! State that persists across restarts: the last good configuration and backend sets, the list of files
-//! written for the application, and an upper bound for the key-value store's clock. Files are replaced
+//! written for the application, and the key-value store's clock and the key of its volume. Files are replaced
 //! atomically.
 //!
 //! Persistence is best effort: a write failure is logged once, and an unreadable file is treated as missing.
@@ -30,6 +30,7 @@ const MESH_ACCESS_FILE: &str = "mesh-access.json";
 const MESH_LOOKUPS_FILE: &str = "mesh-lookups.jsonl";
 const TEMPLATE_KEYS_FILE: &str = "template-keys.json";
 const KV_CLOCK_FILE: &str = "kv.clock";
+const KV_VOLUME_KEY_FILE: &str = "kv.key";
 const BACKEND_SET_FILE_PREFIX: &str = "set-";
 
 /// An optional directory for state that persists across restarts.
@@ -142,6 +143,14 @@ impl StateDir {
     /// must save a new bound before the clock reaches this one.
     pub fn save_kv_clock_upper_bound(&self, bound: u64) {
         self.save_file(KV_CLOCK_FILE, bound.to_string().as_bytes());
+    }
+
+    pub fn save_kv_volume_key(&self, key: &[u8]) {
+        self.save_file(KV_VOLUME_KEY_FILE, key);
+    }
+
+    pub fn load_kv_volume_key(&self) -> Option<Vec<u8>> {
+        self.load_file(KV_VOLUME_KEY_FILE)
     }
 
     pub fn load_kv_clock_upper_bound(&self) -> Option<u64> {

@@ -15,10 +15,18 @@ const MEMBER_TAG: u8 = 0xfe;
 /// Identifies a member within its collection, and orders the members.
 pub type MemberId = [u8; 12];
 
+/// A tag that the driver chooses, and random bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation(pub(crate) [u8; 8]);
 
 impl Generation {
+    /// With this tag, each node also keeps the members in the order of their values.
+    pub const SORTED: u8 = 0x80;
+
+    pub fn tag(self) -> u8 {
+        self.0[0]
+    }
+
     /// Returns `None` if the value is no head.
     #[inline]
     pub fn from_head(value: &[u8]) -> Option<Self> {

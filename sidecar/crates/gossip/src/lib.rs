@@ -31,13 +31,13 @@ pub(crate) use node::MAX_KEY_LEN;
 use node::Timings;
 pub use node::{
     ChangeSet, CloseReason, Completeness, ConnectFailure, ConnectionId, KeyChange, KeyInfo, KeyPage,
-    MAX_VALUE_LEN, Node, NodeCounters, NodeOutput, NodeSettings, NodeStatus, OrderError, Readiness, Replicas,
-    RequestId, RevisionTooOld, Shortage, Shortages, VersionedValue, WaitProgress, WatchToken, WriteCondition,
-    WriteError, WriteReceipt, WriteWait,
+    MAX_VALUE_LEN, Node, NodeCounters, NodeOutput, NodeSettings, NodeStatus, OrderError, PodState, Readiness,
+    Replicas, RequestId, RevisionTooOld, Shortage, Shortages, Subscriptions, VersionedValue, WaitProgress,
+    WatchToken, WriteCondition, WriteError, WriteReceipt, WriteWait,
 };
 pub use snapshot::{
-    JournalWriter, SkippedEntries, SnapshotBlock, SnapshotError, SnapshotOutdated, SnapshotReader,
-    SnapshotWriter,
+    ChunkReader, JournalWriter, SnapshotBlock, SnapshotError, SnapshotMerge, SnapshotOutdated,
+    SnapshotReader, SnapshotWriter,
 };
 pub use store::{GenerationSize, PinnedValue};
 pub use version::{ParseVersionError, Version};

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use gossip::{
-    JournalWriter, Node, NodeSettings, Now, SkippedEntries, SnapshotError, SnapshotOutdated, SnapshotReader,
+    JournalWriter, Node, NodeSettings, Now, SnapshotError, SnapshotMerge, SnapshotOutdated, SnapshotReader,
     WriteCondition,
 };
 
@@ -137,7 +137,7 @@ fn restore_errors_identify_cause() {
 fn merging_snapshot_keeps_newer_values() {
     let merge = |node: &mut Node, bytes: &[u8]| {
         let mut reader = SnapshotReader::open(bytes)?;
-        let mut skipped = SkippedEntries::default();
+        let mut skipped = SnapshotMerge::default();
         while let Some(block) = reader.next_block()? {
             node.merge_snapshot_block(NOW, &block, &mut skipped)?;
         }
@@ -147,7 +147,7 @@ fn merging_snapshot_keeps_newer_values() {
     let later = Now { wall_millis: NOW.wall_millis + 1000, ..NOW };
     let mut node = Node::new(settings("shop/orders", 2), later);
     node.put(later, b"key/1", b"newer", WriteCondition::Always).unwrap();
-    assert_eq!(merge(&mut node, &snapshot_bytes(&old)).unwrap(), SkippedEntries::default());
+    assert_eq!(merge(&mut node, &snapshot_bytes(&old)).unwrap(), SnapshotMerge::default());
     assert_eq!(node.get(b"key/1").unwrap().bytes, b"newer");
     assert_eq!(node.get(b"key/2"), old.get(b"key/2"));
     assert_eq!(node.get(b"key/5"), None);
@@ -169,7 +169,7 @@ fn merging_older_snapshot_adds_its_increments() {
     let bytes = snapshot_bytes(&old);
     let mut reader = SnapshotReader::open(&*bytes).unwrap();
     while let Some(block) = reader.next_block().unwrap() {
-        node.merge_snapshot_block(later, &block, &mut SkippedEntries::default()).unwrap();
+        node.merge_snapshot_block(later, &block, &mut SnapshotMerge::default()).unwrap();
     }
     assert_eq!(node.get(b"count").unwrap().bytes, b"7");
 }

@@ -3,19 +3,21 @@
 use std::{
     fmt,
     io::{self, BufRead, Read},
+    path::Path,
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use clap::Args;
 use crds::units::Duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 /// The store's limits.
 const MAX_KEY_BYTES: usize = 1024;
-const MAX_VALUE_BYTES: usize = 1 << 20;
+pub const MAX_VALUE_BYTES: usize = 1 << 20;
 
 pub const DATABASE_COUNT: u8 = 16;
 /// The store spends 17 bytes of a key on its database.
-const MAX_DATABASE_KEY_BYTES: usize = MAX_KEY_BYTES - 17;
+pub const MAX_DATABASE_KEY_BYTES: usize = MAX_KEY_BYTES - 17;
 
 const MAX_LINE_BYTES: u64 = 2 << 20;
 
@@ -32,6 +34,27 @@ pub struct Record {
     /// The seconds that the key had left when it was exported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<u64>,
+}
+
+/// The flags of an import from a Redis server, which the sidecar and the kubectl plugin share.
+#[derive(Debug, Clone, Args)]
+pub struct RedisImportArgs {
+    /// With a Redis URL: copy the other keys even if the store cannot take some
+    #[arg(long)]
+    pub skip_unsupported: bool,
+
+    /// With a Redis URL: keep copying what changes on that server, until interrupted
+    #[arg(long)]
+    pub follow: bool,
+
+    /// With a Redis URL: the store's port for Redis clients
+    #[arg(long, value_name = "PORT", default_value_t = 6379)]
+    pub redis_port: u16,
+}
+
+/// Returns the source of an import if that is a Redis server and not a file.
+pub fn redis_url(source: &Path) -> Option<&str> {
+    source.to_str().filter(|text| text.starts_with("redis://") || text.starts_with("rediss://"))
 }
 
 #[derive(Debug)]

@@ -6,7 +6,7 @@
 
 use std::{
     fs::{self, File},
-    io,
+    io::{self, BufReader, Read},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::Arc,
@@ -21,13 +21,15 @@ use rustix::{
 };
 use sidecar_base::{disk, problem::Problem};
 
+use super::{seal::SealKey, settings::SnapshotSettings};
+
 /// File name of the latest snapshot.
 const SNAPSHOT_FILE: &str = "kv.snapshot";
 
 /// File name for a snapshot that failed to load. Additional rejected snapshots get a numeric suffix.
 const REJECTED_SNAPSHOT_PREFIX: &str = "kv.snapshot.refused";
 
-/// File name prefix of the journals, which record deletions since a snapshot.
+/// File name prefix of the journals, which record the changes since a snapshot.
 const JOURNAL_PREFIX: &str = "kv.journal.";
 
 const LOCK_FILE: &str = "kv.lock";
@@ -75,6 +77,8 @@ pub(super) struct SnapshotDir {
     /// Holds the directory's file lock. `None` if the file system does not support locks or is not writable.
     _lock: Option<Arc<File>>,
     state: Arc<Mutex<SnapshotDirState>>,
+    /// Set if the files are encrypted.
+    pub(super) key: Option<SealKey>,
 }
 
 /// Bookkeeping for the files in the directory.
@@ -115,7 +119,19 @@ impl SnapshotDir {
         if let Err(error) = disk::Directory::open(path).and_then(remove_temp_files) {
             tracing::debug!(%error, "failed to remove temporary files left by a crash");
         }
-        Ok(Self { path: path.to_owned(), _lock: lock.map(Arc::new), state: Arc::default() })
+        Ok(Self { path: path.to_owned(), _lock: lock.map(Arc::new), state: Arc::default(), key: None })
+    }
+
+    pub(super) fn for_settings(settings: &SnapshotSettings) -> Result<Self, DirectoryError> {
+        Ok(Self { key: settings.key.clone(), ..Self::acquire(&settings.directory)? })
+    }
+
+    pub(super) fn open_file(&self, path: &Path) -> Result<Box<dyn Read>, SnapshotError> {
+        let file = BufReader::new(File::open(path)?);
+        Ok(match self.key.clone() {
+            Some(key) => Box::new(key.reader(file)),
+            None => Box::new(file),
+        })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -142,9 +158,9 @@ impl SnapshotDir {
         self.files_with_prefix(REJECTED_SNAPSHOT_PREFIX)
     }
 
-    /// Returns all journals. They can be applied in any order.
+    /// Returns all journals. They can be applied in any order, but need the least room oldest first.
     pub(super) fn journals(&self) -> Vec<PathBuf> {
-        self.files_with_prefix(JOURNAL_PREFIX)
+        self.files_with_prefix(JOURNAL_PREFIX).into_iter().rev().collect()
     }
 
     /// Returns the files whose names start with `prefix`, newest first.
@@ -204,7 +220,7 @@ impl SnapshotDir {
         match result {
             Ok(()) | Err(SnapshotError::Truncated) => self.state().loaded_files.push(path),
             Err(error) => {
-                tracing::debug!(path = %path.display(), %error, "skipped deletion journal")
+                tracing::debug!(path = %path.display(), %error, "skipped journal")
             }
         }
     }

@@ -1,42 +1,45 @@
-//! Journals deletions since the last snapshot, so that a crash does not resurrect deleted keys.
+//! Journals the changes since the last snapshot, so that a crash loses few writes and resurrects no deleted key.
 //!
-//! Writes are asynchronous, so a deletion just before a crash can be lost. Each snapshot starts a new journal
+//! Writes are asynchronous, so a change just before a crash can be lost. Each snapshot starts a new journal
 //! file and removes the older ones. After a write failure, journaling stops until the next snapshot;
-//! otherwise a full disk would get a new file for every deletion.
+//! otherwise a full disk would get a new file for every change.
 
 use std::{
     cell::{Cell, RefCell},
     fs::{self, File},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     rc::Rc,
 };
 
-use gossip::{Node, Now};
+use gossip::{JournalWriter, Node, Now};
 use tokio::{
     sync::Notify,
     task::{spawn_blocking, spawn_local},
 };
 
-use super::directory::new_journal_path;
+use super::{
+    directory::{SnapshotDir, new_journal_path},
+    seal::{SealKey, seal},
+};
 
 /// Only the owner may read journals, because keys can be as sensitive as values.
 const JOURNAL_FILE_MODE: u32 = 0o600;
 
-/// Journal size that triggers an early snapshot.
+/// A journal that exceeds both this size and that of the data triggers an early snapshot.
 const EARLY_SNAPSHOT_JOURNAL_BYTES: usize = 16 << 20;
 /// Maximum bytes queued for writing.
 const MAX_QUEUED_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
-pub(super) struct DeletionJournal {
-    /// The directory that journals are written to. `None` if snapshots are disabled or another store has
+pub(super) struct Journal {
+    /// The directory that journals are written to, and its key. `None` if snapshots are disabled or another store has
     /// locked the directory.
-    directory: RefCell<Option<PathBuf>>,
-    /// The journal file being appended to. It is created by the first deletion after a snapshot.
+    directory: RefCell<Option<(PathBuf, Option<SealKey>)>>,
+    /// The journal file being appended to. It is created by the first change after a snapshot.
     current_file: RefCell<Option<JournalFile>>,
-    /// Closed journal files whose deletions are not in a completed snapshot yet.
+    /// Closed journal files whose changes are not in a completed snapshot yet.
     rotated_files: RefCell<Vec<PathBuf>>,
     queue: Rc<WriteQueue>,
     /// Notified when the journal is large enough to warrant an early snapshot.
@@ -45,7 +48,7 @@ pub(super) struct DeletionJournal {
 
 struct JournalFile {
     path: PathBuf,
-    journal: gossip::JournalWriter,
+    journal: JournalWriter,
     size_bytes: usize,
 }
 
@@ -63,16 +66,19 @@ struct JournalChunk {
     path: PathBuf,
     /// Whether this chunk creates the file.
     creates_file: bool,
+    key: Option<SealKey>,
     bytes: Vec<u8>,
 }
 
-impl DeletionJournal {
+impl Journal {
     /// Switches to `directory`, or disables journaling if it is `None`.
-    pub(super) fn set_directory(&self, directory: Option<&Path>, node: &mut Node) {
+    pub(super) fn set_directory(&self, directory: Option<&SnapshotDir>, node: &mut Node) {
         node.set_journaling(directory.is_some());
         self.rotate();
-        let previous = self.directory.replace(directory.map(Path::to_owned));
-        if previous.as_deref() != directory {
+        let current = directory.map(|directory| (directory.path().to_owned(), directory.key.clone()));
+        if self.directory.replace(current).map(|(path, _)| path).as_deref()
+            != directory.map(SnapshotDir::path)
+        {
             // Forget the journals in the old directory so that they are never removed. No snapshot in that
             // directory includes their deletions.
             self.rotated_files.take();
@@ -81,31 +87,48 @@ impl DeletionJournal {
 
     /// Queues the node's new deletions for writing. Call this after every change to the node.
     pub(super) fn record_deletions(&self, node: &mut Node, now: Now) {
-        if !node.has_pending_deletions() {
-            return;
+        if node.has_pending_deletions() && self.append(node, now, Node::write_journal).is_none() {
+            node.clear_pending_deletions();
         }
+    }
+
+    /// Queues one block of changed values for writing. Returns its size, or `None` if journaling is off.
+    pub(super) fn record_values(&self, node: &mut Node, now: Now) -> Option<usize> {
+        self.append(node, now, |node, journal, bytes| node.write_journal_values(now, journal, bytes))
+    }
+
+    /// Returns whether there is nothing that the last snapshot lacks.
+    pub(super) fn is_empty(&self) -> bool {
+        self.current_file.borrow().is_none() && self.rotated_files.borrow().is_empty()
+    }
+
+    fn append(
+        &self,
+        node: &mut Node,
+        now: Now,
+        write: impl FnOnce(&mut Node, &mut JournalWriter, &mut Vec<u8>),
+    ) -> Option<usize> {
         let directory = self.directory.borrow();
-        let Some(directory) = directory.as_ref() else { return };
-        if self.queue.is_suspended.get() {
-            return node.clear_pending_deletions();
-        }
+        let (directory, key) = directory.as_ref().filter(|_| !self.queue.is_suspended.get())?;
         let mut current = self.current_file.borrow_mut();
         let mut bytes = Vec::new();
-        let is_first = current.is_none();
+        let creates_file = current.is_none();
         let current = current.get_or_insert_with(|| JournalFile {
             path: new_journal_path(directory),
             journal: node.begin_journal(now, &mut bytes),
             size_bytes: 0,
         });
-        node.write_journal(&mut current.journal, &mut bytes);
-        current.size_bytes += bytes.len();
-        if current.size_bytes > EARLY_SNAPSHOT_JOURNAL_BYTES {
+        write(node, &mut current.journal, &mut bytes);
+        let size = bytes.len();
+        current.size_bytes += size;
+        if current.size_bytes > EARLY_SNAPSHOT_JOURNAL_BYTES.max(node.value_bytes()) {
             self.snapshot_needed.notify_one();
         }
-        self.queue.push(JournalChunk { path: current.path.clone(), creates_file: is_first, bytes });
+        self.queue.push(JournalChunk { path: current.path.clone(), creates_file, key: key.clone(), bytes });
+        Some(size)
     }
 
-    /// Closes the current file. Call this when starting a snapshot, which covers all deletions so far.
+    /// Closes the current file. Call this when starting a snapshot, which covers all changes so far.
     pub(super) fn rotate(&self) {
         self.queue.is_suspended.set(false);
         self.rotated_files.borrow_mut().extend(self.current_file.take().map(|open| open.path));
@@ -146,7 +169,7 @@ impl WriteQueue {
                 self.is_suspended.set(true);
                 // Drop the chunks queued in the meantime, since they would fail too.
                 self.chunks.take();
-                tracing::warn!(%error, "failed to write journal; deletions will not be persisted until the next snapshot");
+                tracing::warn!(%error, "failed to write journal; changes will not be persisted until the next snapshot");
             }
         }
         self.is_writing.set(false);
@@ -167,9 +190,9 @@ fn append(chunks: &[JournalChunk]) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !first.creates_file => continue,
             opened => opened?,
         };
-        let bytes: Vec<u8> = chunks.iter().flat_map(|chunk| &chunk.bytes).copied().collect();
+        let bytes = chunks.iter().map(|chunk| &chunk.bytes[..]).collect::<Vec<_>>().concat();
         let original_len = file.metadata()?.len();
-        if let Err(error) = write_and_sync(&file, &bytes) {
+        if let Err(error) = write_chunk(&file, first.key.as_ref(), bytes) {
             // Roll back the partial write, removing the file if it is new.
             let rollback =
                 if first.creates_file { fs::remove_file(&first.path) } else { file.set_len(original_len) };
@@ -182,7 +205,8 @@ fn append(chunks: &[JournalChunk]) -> io::Result<()> {
     Ok(())
 }
 
-fn write_and_sync(mut file: &File, bytes: &[u8]) -> io::Result<()> {
-    file.write_all(bytes)?;
-    file.sync_data()
+fn write_chunk(mut file: &File, key: Option<&SealKey>, bytes: Vec<u8>) -> io::Result<()> {
+    file.write_all(&seal(key, bytes)?)?;
+    // The key of encrypted files does not outlive the machine, so they need not either.
+    if key.is_none() { file.sync_data() } else { Ok(()) }
 }

@@ -5,6 +5,7 @@
 //! Other threads use a [`KvHandle`].
 
 mod api;
+mod bucket;
 mod call_errors;
 mod directory;
 pub mod files;
@@ -20,6 +21,7 @@ mod persisted_clock;
 mod prefix_values;
 mod problems;
 mod restore;
+mod seal;
 mod service;
 mod settings;
 mod snapshot;

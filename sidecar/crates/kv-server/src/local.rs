@@ -4,6 +4,7 @@ use std::{
     cell::{Cell, RefCell, RefMut},
     collections::HashMap,
     path::Path,
+    rc::Rc,
     sync::Arc,
     time::Duration,
 };
@@ -17,8 +18,9 @@ use tokio::{
 
 use super::{
     ListenerBackends,
+    api::redis::Subscribers,
     directory::SnapshotDir,
-    journal::DeletionJournal,
+    journal::Journal,
     metrics::StoreStats,
     persisted_clock::PersistedClock,
     restore,
@@ -38,12 +40,13 @@ pub(super) struct LocalStore {
     /// The data of the previous group, if no snapshot has it, in case the change of group is reverted.
     previous_group: RefCell<Option<(NodeSettings, Node)>>,
     persisted_clock: PersistedClock,
-    pub(super) journal: DeletionJournal,
+    pub(super) journal: Journal,
     /// The instant from which monotonic time is measured.
     started_at: Instant,
     /// Notified after every change to the node.
     changed: Notify,
     watchers: Watchers,
+    pub(super) subscribers: Rc<Subscribers>,
     /// The clients that wait for the primary.
     reply_senders: RefCell<HashMap<RequestId, ReplySender>>,
     /// Notified when the node, as the primary, has a request to execute.
@@ -78,12 +81,13 @@ impl LocalStore {
         Self {
             node: RefCell::new(node),
             persisted_clock,
-            journal: DeletionJournal::default(),
+            journal: Journal::default(),
             settings: RefCell::new(settings),
             previous_group: RefCell::default(),
             started_at: start,
             changed: Notify::new(),
             watchers: Watchers::default(),
+            subscribers: Rc::default(),
             reply_senders: RefCell::default(),
             request_arrived: Notify::new(),
             next_tick: Cell::new(Duration::MAX),
@@ -165,10 +169,11 @@ impl LocalStore {
         self.on_node_changed();
     }
 
-    /// Fails the requests of a node that is about to be replaced.
+    /// Fails the requests and ends the subscriptions of a node that is about to be replaced.
     fn abandon_requests(&self, now: Now) {
         self.node().leave_order(now);
         self.reply_senders.take();
+        self.subscribers.close_all();
     }
 
     /// Sets the current group's data aside, and takes up that of the new group if it was set aside earlier.
@@ -221,6 +226,7 @@ impl LocalStore {
 
     fn dispatch_requests_and_replies(&self) {
         let mut node = self.node();
+        self.subscribers.deliver(&mut node);
         while let Some((id, result)) = node.poll_reply() {
             // The client may be gone.
             drop(self.reply_senders.borrow_mut().remove(&id).map(|sender| sender.send(result)));
@@ -258,13 +264,14 @@ impl LocalStore {
         }
     }
 
-    /// Waits until the node's next tick is due, or it has output.
-    pub(super) async fn wait_for_tick(&self) {
+    /// Waits until the node's next tick is due, it has output, or `deadline` has come.
+    pub(super) async fn wait_for_tick(&self, deadline: Option<Instant>) {
         while !self.node().has_output() {
             let next = self.node().next_tick();
             self.next_tick.set(next);
+            let next = self.started_at + next;
             tokio::select! {
-                () = sleep_until(self.started_at + next) => return,
+                () = sleep_until(deadline.map_or(next, |deadline| deadline.min(next))) => return,
                 () = self.tick_rescheduled.notified() => {}
             }
         }

@@ -131,9 +131,6 @@ impl StoreStats {
         let mut problems = self.problems.lock();
         problems.update_capacity(shortages, count(Operation::Put) + count(Operation::Delete));
         problems.update_calls(Operation::ALL.into_iter().map(|(operation, _)| count(operation)).sum());
-        if !status.peers.is_isolated() {
-            problems.update_isolation(None);
-        }
         self.status.store(Arc::new(KvStatus { problems: problems.current(), ..status }));
         self.counters.store(Arc::new(counters));
     }

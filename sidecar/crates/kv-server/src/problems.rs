@@ -1,11 +1,12 @@
 //! Decides when the store counts as full or as cut off from its peers, and reports the commands that it
 //! refuses.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use crds::{
     diagnosis::{Code, Severity, SidecarProblem},
     names::KV_PEERS_PORT,
+    pluralize,
 };
 use gossip::{Shortage, Shortages};
 use sidecar_base::{minute_window::MinuteWindow, problem::Problem};
@@ -30,6 +31,8 @@ pub(super) enum Isolation {
     /// Every peer refuses connections.
     NotRunning,
     Unreachable,
+    /// The store is not ready, because it cannot reach these peers, which may have its data.
+    Awaiting(Vec<SocketAddr>),
     /// The store lacks a certificate, or it and a peer do not accept each other.
     NotAccepted(Problem),
 }
@@ -43,6 +46,7 @@ pub(super) struct StoreProblems {
     full: Option<SidecarProblem>,
     pub(super) errors: CallErrors,
     failing: Option<SidecarProblem>,
+    bucket: Option<SidecarProblem>,
     /// The problem, and the end of its grace period.
     isolation: Option<(SidecarProblem, Instant)>,
     /// When each kind of Redis command was last refused, and for which key.
@@ -97,7 +101,24 @@ impl StoreProblems {
         let Some(isolation) = isolation else { return };
         let connectivity =
             format!("check connectivity to the peers (in a cluster, port {KV_PEERS_PORT} between the pods)");
+        let mut impact = "the key-value store can reach none of its peers, so keys may be missing and new writes \
+                          would be lost with this instance";
         let (cause, severity, grace_period) = match isolation {
+            Isolation::Awaiting(peers) => {
+                impact = "the key-value store stays unready, so that a rollout does not erase its data";
+                let message = format!(
+                    "it cannot reach {} that may have it, such as {}",
+                    pluralize(peers.len(), "peer", "peers"),
+                    peers[0]
+                );
+                let discard =
+                    "to discard the data, delete those pods, or without Kubernetes set --sync-timeout";
+                (
+                    Problem::new(message, format!("{connectivity}; {discard}")),
+                    Severity::Error,
+                    FAULT_GRACE_PERIOD,
+                )
+            }
             Isolation::NotRunning => (
                 Problem::new(
                     "they refuse connections",
@@ -111,12 +132,14 @@ impl StoreProblems {
             }
             Isolation::NotAccepted(cause) => (cause, Severity::Error, FAULT_GRACE_PERIOD),
         };
-        let impact = "the key-value store can reach none of its peers, so keys may be missing and new writes \
-                      would be lost with this instance";
         let problem = cause.with_context(impact).into_status(Code::StoreIsolated, SUBJECT);
         let previous = previous.filter(|(previous, _)| previous.severity == severity);
         let due_at = previous.map_or_else(|| Instant::now() + grace_period, |(_, due_at)| due_at);
         self.isolation = Some((SidecarProblem { severity, ..problem }, due_at));
+    }
+
+    pub(super) fn update_bucket(&mut self, failure: Option<Problem>) {
+        self.bucket = failure.map(|problem| problem.into_status(Code::StoreBucketFailing, SUBJECT));
     }
 
     pub(super) fn record_refusal(&mut self, command: &str, subject: Option<String>) {
@@ -146,27 +169,18 @@ impl StoreProblems {
 
     /// Returns all problems, including an isolation that may be part of a rollout.
     pub(super) fn current(&self) -> Vec<SidecarProblem> {
-        let isolation = self.isolation.as_ref().map(|(problem, _)| problem);
-        self.full
-            .iter()
-            .chain(isolation)
-            .chain(&self.failing)
-            .cloned()
-            .chain(self.refusal_problem())
-            .collect()
+        self.with_isolation(self.isolation.as_ref())
     }
 
     /// Returns the problems that have outlasted their grace period.
     pub(super) fn lasting(&self) -> Vec<SidecarProblem> {
-        let isolation = self.isolation.as_ref().filter(|(_, due_at)| Instant::now() >= *due_at);
+        self.with_isolation(self.isolation.as_ref().filter(|(_, due_at)| Instant::now() >= *due_at))
+    }
+
+    fn with_isolation(&self, isolation: Option<&(SidecarProblem, Instant)>) -> Vec<SidecarProblem> {
         let isolation = isolation.map(|(problem, _)| problem);
-        self.full
-            .iter()
-            .chain(isolation)
-            .chain(&self.failing)
-            .cloned()
-            .chain(self.refusal_problem())
-            .collect()
+        let problems = self.full.iter().chain(isolation).chain(&self.bucket).chain(&self.failing);
+        problems.cloned().chain(self.refusal_problem()).collect()
     }
 }
 

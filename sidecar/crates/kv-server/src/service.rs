@@ -4,6 +4,7 @@
 
 use std::{
     io,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -36,7 +37,7 @@ use super::{
     local::LocalStore,
     metrics::{KvMetrics, StoreStats},
     persisted_clock::PersistedClock,
-    settings::StoreSettings,
+    settings::{SnapshotSettings, StoreSettings},
     thread::{self, LifecycleCommand, StoreCommand},
 };
 
@@ -70,6 +71,8 @@ pub struct KvService {
     metrics: KvMetrics,
     tls: tls::TlsStore,
     state_dir: Arc<StateDir>,
+    /// Where a store without snapshots keeps its data across restarts of the sidecar.
+    pod_volume: Option<SnapshotSettings>,
     running: Option<RunningStore>,
     /// The store that the configuration has removed, in case that edit is reverted.
     suspended: Option<RunningStore>,
@@ -105,6 +108,7 @@ impl KvService {
             metrics,
             tls: tls::TlsStore::default(),
             state_dir: Arc::default(),
+            pod_volume: None,
             running: None,
             suspended: None,
         }
@@ -120,6 +124,15 @@ impl KvService {
         Self { state_dir: Arc::clone(state), ..self }
     }
 
+    /// Sets a directory that lasts as long as the state directory, which must have been set.
+    pub fn with_pod_volume(self, directory: Option<PathBuf>) -> Self {
+        let volume = directory.map(|directory| SnapshotSettings::for_pod_volume(directory, &self.state_dir));
+        let volume = volume.transpose().inspect_err(|error| {
+            tracing::error!(%error, "failed to use the key-value store's volume; a restart of the sidecar loses its copy");
+        });
+        Self { pod_volume: volume.unwrap_or_default(), ..self }
+    }
+
     /// Prepares to apply `config`: loads the files that it refers to, and starts the store if it is not
     /// running. Calls `subscribe` to discover peers if the peer sources have changed.
     pub fn prepare(
@@ -131,7 +144,8 @@ impl KvService {
         let unchanged = self.running.as_ref().filter(|running| running.peer_sources == sources);
         let backends =
             unchanged.map_or_else(|| subscribe(&sources), |running| running.discovered_peers.clone());
-        let settings = StoreSettings::load(config, backends.clone(), &self.tls)?;
+        let mut settings = StoreSettings::load(config, backends.clone(), &self.tls)?;
+        settings.snapshot = settings.snapshot.or_else(|| self.pod_volume.clone());
         let prepared = PreparedKvConfig { settings, peer_sources: sources, discovered_peers: backends };
         if self.running.is_none() {
             self.running = Some(match self.suspended.take() {
@@ -178,7 +192,7 @@ impl KvService {
         self.running.as_ref().map(|running| &running.store)
     }
 
-    /// Returns `true` if the store has synced with its peers or timed out waiting for them, or if there is no
+    /// Returns `true` if the store has its data, or if there is no
     /// store.
     pub fn is_ready(&self) -> bool {
         self.running.as_ref().is_none_or(|running| *running.ready.borrow())
@@ -195,7 +209,7 @@ impl KvService {
         self.running.as_ref().map(|running| running.stats.problems.lock().lasting()).unwrap_or_default()
     }
 
-    /// Waits until the store is ready. The store applies its own timeout.
+    /// Waits until the store is ready. In a pod, the startup probe limits this wait.
     pub async fn wait_until_ready(&self) {
         if let Some(running) = &self.running {
             // An error means that the store has stopped, so there is nothing to wait for.
@@ -261,8 +275,7 @@ impl RunningStore {
         metrics: &KvMetrics,
         state: &Arc<StateDir>,
     ) -> Result<Self, KvError> {
-        let directory =
-            prepared.settings.snapshot.as_ref().map(|snapshot| SnapshotDir::acquire(&snapshot.directory));
+        let directory = prepared.settings.snapshot.as_ref().map(SnapshotDir::for_settings);
         let directory = match directory.transpose() {
             // If locking the snapshot directory fails and the store has peers, start without it, because the
             // peers hold the data. Without peers, the failure is fatal, because writes would be lost on exit.

@@ -1,19 +1,25 @@
 //! Resolves the configuration into settings for the store thread, loading key files and attaching peer
 //! discovery.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use crds::{
-    config::{BackendSource, KvPeers, KvStore, WeightedSource},
+    config::{BackendSource, KvBucket, KvPeers, KvStore, WeightedSource},
     names::dns_san_for_policy,
 };
+use ring::rand::{SystemRandom, generate};
 use sha2::{Digest, Sha256};
 use sidecar_base::{problem::Problem, watched_file::WatchedFile};
-use sidecar_core::discovery::BackendSetReceiver;
+use sidecar_core::{discovery::BackendSetReceiver, state::StateDir};
 use sidecar_net::tls::{self, MutualTls, TrustedPeers};
 use tokio::{sync::watch, task::spawn_blocking};
 
-use super::peers::{PeerTrust, SharedKey};
+use super::{
+    peers::{PeerTrust, SharedKey},
+    seal::SealKey,
+};
+
+const POD_VOLUME_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The resolved settings that the store receives at startup and on each reconfiguration.
 #[derive(Clone)]
@@ -43,10 +49,40 @@ pub(super) struct PeerSettings {
     pub(super) trust: PeerTrust,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(super) struct SnapshotSettings {
     pub(super) directory: PathBuf,
     pub(super) interval: Duration,
+    /// Set for the pod's volume.
+    pub(super) key: Option<SealKey>,
+}
+
+impl SnapshotSettings {
+    /// Returns the settings for a directory that lasts as long as the pod. Its files are on the node's disk, so they are
+    /// encrypted with a key in `state`, which is in memory. Files whose key is gone are removed.
+    pub(super) fn for_pod_volume(directory: PathBuf, state: &StateDir) -> io::Result<Self> {
+        let secret = match state.load_kv_volume_key() {
+            Some(secret) => secret,
+            None => {
+                fs::read_dir(&directory)?.try_for_each(|entry| fs::remove_file(entry?.path()))?;
+                let secret: [u8; 32] =
+                    generate(&SystemRandom::new()).map_err(|_| io::ErrorKind::Other)?.expose();
+                state.save_kv_volume_key(&secret);
+                secret.into()
+            }
+        };
+        Ok(Self { directory, interval: POD_VOLUME_INTERVAL, key: Some(SealKey::derive(&secret)?) })
+    }
+
+    pub(super) fn is_pod_volume(&self) -> bool {
+        self.key.is_some()
+    }
+}
+
+impl PartialEq for SnapshotSettings {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.directory, self.interval) == (&other.directory, other.interval)
+    }
 }
 
 /// Checks that the files referenced by `config` can be loaded.
@@ -85,23 +121,24 @@ impl StoreSettings {
 
     /// Returns the new settings once the file of the shared key has changed.
     pub(super) async fn reload_shared_key(&self) -> Option<Self> {
-        let source = Arc::clone(&self.source);
+        let (source, snapshot) = (Arc::clone(&self.source), self.snapshot.clone());
         let reloaded = spawn_blocking(move || {
             match source.shared_key.as_ref()?.refresh()? {
                 Ok(_) => tracing::info!("the shared key has changed; reconnecting to the peers"),
                 Err(error) => tracing::error!(%error, "the shared key is broken; rejecting all peers"),
             }
             Self::from_source(&source)
+                .map(|settings| Self { snapshot, ..settings })
                 .inspect_err(|error| tracing::error!(%error, "failed to apply the shared key"))
                 .ok()
         });
         reloaded.await.ok()?
     }
 
-    /// Returns the settings for the same data without peers. They hold no subscription to the peers' sources.
+    /// Returns the settings for the same data without peers or a bucket. They hold no subscription to the peers' sources.
     pub(super) fn without_peers(&self) -> Self {
         let source = SettingsSource {
-            config: self.source.config.clone(),
+            config: KvStore { snapshot_bucket: None, ..self.source.config.clone() },
             discovered_peers: watch::Sender::default().subscribe(),
             tls: self.source.tls.clone(),
             shared_key: None,
@@ -115,6 +152,14 @@ impl StoreSettings {
 
     pub(super) fn cache_databases(&self) -> &[u8] {
         self.source.config.settings.redis.as_ref().map_or(&[], |redis| &redis.cache_databases)
+    }
+
+    pub(super) fn bucket(&self) -> Option<&KvBucket> {
+        self.source.config.snapshot_bucket.as_ref()
+    }
+
+    pub(super) fn sync_timeout(&self) -> Option<Duration> {
+        Some(self.source.config.peers.as_ref()?.sync_timeout?.as_std())
     }
 
     pub(super) fn has_shared_key(&self) -> bool {
@@ -148,6 +193,7 @@ impl StoreSettings {
             snapshot: config.settings.snapshot.as_ref().map(|snapshot| SnapshotSettings {
                 directory: snapshot.location.directory.clone().into(),
                 interval: snapshot.interval.as_std(),
+                key: None,
             }),
         })
     }

@@ -5,12 +5,12 @@
 //! disk.
 
 use std::{
-    io::{self, Write},
+    io::{self, Read, Write},
     path::Path,
     rc::Rc,
 };
 
-use gossip::{SkippedEntries, SnapshotError, SnapshotOutdated, SnapshotReader};
+use gossip::{SnapshotError, SnapshotMerge, SnapshotOutdated, SnapshotReader};
 use sidecar_base::disk;
 use tokio::{
     sync::mpsc,
@@ -20,11 +20,14 @@ use tokio::{
 use super::{
     directory::SnapshotDir,
     local::LocalStore,
-    restore::{SNAPSHOT_FILE_MODE, SnapshotInput, open_snapshot, run_blocking},
+    restore::{SNAPSHOT_FILE_MODE, run_blocking},
+    seal::seal,
 };
 
 /// Capacity of the channel to or from the I/O thread, in snapshot blocks of up to 64 KiB or one large value.
 const MAX_QUEUED_BLOCKS: usize = 2;
+
+type OpenReader = fn(Box<dyn Read>) -> Result<SnapshotReader<Box<dyn Read>>, SnapshotError>;
 
 /// Merges all of the group's data in `directory` into the running store. Files are read on a blocking thread.
 pub(super) async fn merge_directory_into_store(
@@ -32,11 +35,11 @@ pub(super) async fn merge_directory_into_store(
     directory: &SnapshotDir,
 ) -> io::Result<()> {
     for path in run_blocking(directory, SnapshotDir::snapshots).await? {
-        let result = merge_file(local, &path, SnapshotReader::open).await;
+        let result = merge_file(local, directory, &path, SnapshotReader::open).await;
         run_blocking(directory, move |directory| directory.record_snapshot_load(path, result)).await?;
     }
     for path in run_blocking(directory, SnapshotDir::journals).await? {
-        let result = merge_file(local, &path, SnapshotReader::open_journal).await.map(drop);
+        let result = merge_file(local, directory, &path, SnapshotReader::open_journal).await.map(drop);
         run_blocking(directory, move |directory| directory.record_journal_load(path, result)).await?;
     }
     Ok(())
@@ -45,13 +48,14 @@ pub(super) async fn merge_directory_into_store(
 /// Merges one file, and returns the number of values that did not fit.
 async fn merge_file(
     local: &Rc<LocalStore>,
+    directory: &SnapshotDir,
     path: &Path,
-    open_reader: fn(SnapshotInput) -> Result<SnapshotReader<SnapshotInput>, SnapshotError>,
+    open_reader: OpenReader,
 ) -> Result<usize, SnapshotError> {
     let (sender, mut read) = mpsc::channel(MAX_QUEUED_BLOCKS);
-    let path = path.to_owned();
+    let (directory, path) = (directory.clone(), path.to_owned());
     let reading = spawn_blocking(move || {
-        let mut reader = open_reader(open_snapshot(&path)?)?;
+        let mut reader = open_reader(directory.open_file(&path)?)?;
         while let Some(block) = reader.next_block()? {
             // Sending only fails after a merge error, which the receiving side reports.
             if sender.blocking_send(block).is_err() {
@@ -61,11 +65,11 @@ async fn merge_file(
         Ok(())
     });
     let mut merged = Ok(());
-    let mut skipped = SkippedEntries::default();
+    let mut merge = SnapshotMerge::default();
     while merged.is_ok()
         && let Some(block) = read.recv().await
     {
-        merged = local.node().merge_snapshot_block(local.now(), &block, &mut skipped);
+        merged = local.node().merge_snapshot_block(local.now(), &block, &mut merge);
         local.on_node_changed();
         yield_now().await;
     }
@@ -73,7 +77,7 @@ async fn merge_file(
     let read = reading.await.unwrap_or_else(|error| Err(io::Error::other(error).into()));
     // Do not count entries below the low watermark as lost. The store that wrote this file replicated them to
     // this group, so the group must have deleted them since.
-    merged.and(read).map(|()| skipped.store_full)
+    merged.and(read).map(|()| merge.store_full)
 }
 
 /// Writes a snapshot of the node. A key that changes in the meantime is saved with either its old or its new
@@ -90,14 +94,14 @@ async fn try_save(
     local: &Rc<LocalStore>,
     directory: &SnapshotDir,
 ) -> io::Result<Result<(), SnapshotOutdated>> {
-    let path = directory.snapshot_path();
+    let (path, key) = (directory.snapshot_path(), directory.key.clone());
     let (sender, mut receiver) = mpsc::channel::<Option<Vec<u8>>>(MAX_QUEUED_BLOCKS);
     let writing = spawn_blocking(move || {
         disk::replace(&path, SNAPSHOT_FILE_MODE, |file| {
             // `None` marks the end. If the channel closes before that, the snapshot is incomplete and the old
             // file is kept.
             while let Some(block) = receiver.blocking_recv().ok_or(io::ErrorKind::Interrupted)? {
-                file.write_all(&block)?;
+                file.write_all(&seal(key.as_ref(), block)?)?;
             }
             Ok(())
         })
@@ -149,7 +153,7 @@ mod tests {
             local.node().put(local.now(), key.as_bytes(), value, WriteCondition::Always).unwrap();
         };
         let steps = async {
-            local.journal.set_directory(Some(path), &mut local.node());
+            local.journal.set_directory(Some(&directory), &mut local.node());
             put("deleted", b"1");
             save(&local, &directory).await.unwrap();
             let before = fs::read(directory.snapshot_path()).unwrap();

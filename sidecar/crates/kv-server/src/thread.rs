@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::OptionFuture;
 use gossip::{Node, Now, Replicas, WaitProgress, WriteCondition, WriteError, WriteWait};
 use sidecar_base::{housekeeping::record_activity, watched_file::FILE_POLL_INTERVAL};
 use sidecar_net::{
@@ -24,6 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     ListenerBackends,
     api::{self, redis::ServerState},
+    bucket::{Archive, S3Bucket},
     directory::SnapshotDir,
     keep_alive::KeepAlive,
     local::LocalStore,
@@ -125,6 +127,8 @@ struct StoreThread {
     discovery_task: Option<AbortOnDropHandle<()>>,
     /// The snapshot writer and its periodic task.
     snapshotter: Option<(Rc<Snapshotter>, AbortOnDropHandle<()>)>,
+    /// The snapshots in a bucket, and the task that restores and writes them.
+    archive: Option<(Rc<Archive<S3Bucket>>, AbortOnDropHandle<()>)>,
     /// Whether the store has loaded all data that it ever wrote to disk. If so, and it has no peers, nothing
     /// can bring back a deleted key.
     has_loaded_all_disk_data: bool,
@@ -150,6 +154,7 @@ pub(super) async fn run(
         peers: Rc::clone(&peers),
         discovery_task: None,
         snapshotter: None,
+        archive: None,
         has_loaded_all_disk_data: is_fully_loaded,
         replicate_and_snapshot_task: None,
     };
@@ -173,7 +178,8 @@ fn start_executor(
     peers: &Rc<PeerManager>,
 ) -> (Rc<ServerState>, AbortOnDropHandle<()>) {
     let busy_peers = Rc::clone(peers);
-    let redis = Rc::new(ServerState::new(KeepAlive::new(move || busy_peers.send_keep_alive())));
+    let keep_alive = KeepAlive::new(move || busy_peers.send_keep_alive());
+    let redis = Rc::new(ServerState::new(keep_alive, Rc::clone(&local.subscribers)));
     let peers = Rc::clone(peers);
     let executor =
         api::execute_requests(Rc::clone(local), Rc::clone(&redis), move || peers.process_outputs());
@@ -186,11 +192,11 @@ async fn run_timers(local: Rc<LocalStore>, peers: Rc<PeerManager>) {
     let mut last_revision = 0;
     let publish_if_due = || {
         if Instant::now() < publish_at {
-            return;
+            return Some(publish_at).filter(|_| local.node().revision() != last_revision);
         }
         publish_at = Instant::now() + MIN_STATUS_INTERVAL;
-        local.publish_status();
         peers.diagnose_isolation();
+        local.publish_status();
         let revision = local.node().revision();
         if revision != last_revision || memory::level() > MemoryLevel::Normal {
             // The memory monitor must learn the store's size. It does not reach this thread's heap.
@@ -198,6 +204,7 @@ async fn run_timers(local: Rc<LocalStore>, peers: Rc<PeerManager>) {
             sidecar_base::release_free_memory();
         }
         last_revision = revision;
+        None
     };
     Rc::clone(&peers).run(publish_if_due).await;
 }
@@ -271,15 +278,17 @@ impl StoreThread {
             LifecycleCommand::ReplicateAndSnapshot => {
                 let snapshotter = self.snapshotter.as_ref().map(|(snapshotter, _)| Rc::clone(snapshotter));
                 let snapshot = snapshotter.map(|snapshotter| async move { snapshotter.save().await });
-                let handover = spawn_local(replicate_and_snapshot(Rc::clone(local), Node::leave, snapshot));
-                self.replicate_and_snapshot_task = Some(AbortOnDropHandle::new(handover));
+                let archive = self.archive.as_ref().map(|(archive, _)| Rc::clone(archive));
+                let handover = replicate_and_snapshot(Rc::clone(local), Node::leave, snapshot, archive);
+                self.replicate_and_snapshot_task = Some(AbortOnDropHandle::new(spawn_local(handover)));
             }
             LifecycleCommand::ReplicateAndSnapshotBeforeExit(reply) => {
                 let earlier = self.replicate_and_snapshot_task.take();
                 let snapshot = self.snapshotter.take().map(|(snapshotter, periodic)| async move {
                     snapshotter.save_last(earlier.into_iter().chain([periodic])).await;
                 });
-                let handover = replicate_and_snapshot(Rc::clone(local), Node::retire, snapshot);
+                let archive = self.archive.take().map(|(archive, _)| archive);
+                let handover = replicate_and_snapshot(Rc::clone(local), Node::retire, snapshot, archive);
                 drop(spawn_local(async move {
                     handover.await;
                     // The caller may have given up.
@@ -290,10 +299,11 @@ impl StoreThread {
     }
 
     async fn apply(&mut self, settings: StoreSettings) {
-        self.settings = settings.clone();
+        let previous = std::mem::replace(&mut self.settings, settings.clone());
         self.local_store.redis_waits_for_peers.set(settings.redis_waits_for_peers());
         let node = settings.node_settings();
         let is_same_dataset = self.local_store.is_compatible_with(&node);
+        self.archive.take_if(|_| !is_same_dataset || previous.bucket() != settings.bucket());
         let current_snapshot = self.snapshotter.as_ref().map(|(snapshotter, _)| &snapshotter.settings);
         if !is_same_dataset || current_snapshot != settings.snapshot.as_ref() {
             let snapshot_dir = |settings: &SnapshotSettings| settings.directory.clone();
@@ -313,6 +323,8 @@ impl StoreThread {
         }
         self.local_store.set_max_size(settings.max_size);
         self.local_store.node().set_cache_databases(self.settings.cache_databases());
+        self.local_store.node().limit_initial_sync(self.settings.sync_timeout());
+        self.configure_archive();
         match settings.peers {
             Some(PeerSettings { discovered_peers: backends, may_omit_members: partial, trust }) => {
                 self.peers.set_network(Some(Rc::new(TcpNetwork(trust))));
@@ -331,6 +343,21 @@ impl StoreThread {
         }
     }
 
+    fn configure_archive(&mut self) {
+        let (local, bucket) = (&self.local_store, self.settings.bucket());
+        if self.archive.is_some() {
+            return;
+        }
+        local.node().set_awaits_restore(local.now(), bucket.is_some());
+        local.stats.problems.lock().update_bucket(None);
+        // Merging a snapshot would bring back the keys that a standalone store has deleted.
+        self.has_loaded_all_disk_data &= bucket.is_none();
+        self.archive = bucket.map(|bucket| {
+            let archive = Archive::new(local, S3Bucket::new(bucket), &bucket.settings, &self.settings.group);
+            (Rc::clone(&archive), AbortOnDropHandle::new(spawn_local(archive.run())))
+        });
+    }
+
     /// Stops taking snapshots and returns the directory, if this store holds it. A snapshot in progress is
     /// abandoned, so that a slow disk delays nothing.
     async fn stop_snapshots(&mut self) -> Option<SnapshotDir> {
@@ -343,9 +370,7 @@ impl StoreThread {
     /// Starts or disables snapshots. `directory` is the configured snapshot directory, if this store has
     /// already locked it.
     fn configure_snapshots(&mut self, settings: Option<SnapshotSettings>, directory: Option<SnapshotDir>) {
-        self.local_store
-            .journal
-            .set_directory(directory.as_ref().map(SnapshotDir::path), &mut self.local_store.node());
+        self.local_store.journal.set_directory(directory.as_ref(), &mut self.local_store.node());
         self.snapshotter = settings.map(|settings| {
             let snapshotter = Snapshotter::new(&self.local_store, settings, directory);
             let task = AbortOnDropHandle::new(spawn_local(Rc::clone(&snapshotter).run()));
@@ -365,12 +390,8 @@ async fn replicate_and_snapshot(
     local: Rc<LocalStore>,
     leave: fn(&mut Node, Now),
     snapshot: Option<impl Future<Output = ()>>,
+    archive: Option<Rc<Archive<S3Bucket>>>,
 ) {
-    let snapshot = async {
-        if let Some(snapshot) = snapshot {
-            snapshot.await;
-        }
-    };
     let replication = async {
         let status = local.node().status(local.now());
         if status.members > 0 || status.is_primary && status.connected_peers > 0 {
@@ -380,7 +401,8 @@ async fn replicate_and_snapshot(
             local.wait_for(|node| node.is_leave_complete().then_some(())).await;
         }
     };
-    tokio::join!(snapshot, replication);
+    let upload = OptionFuture::from(archive.as_ref().map(|archive| archive.save_before_exit()));
+    tokio::join!(OptionFuture::from(snapshot), upload, replication);
 }
 
 async fn put_if_absent_and_replicate(

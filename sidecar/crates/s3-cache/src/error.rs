@@ -74,7 +74,7 @@ impl From<&StoreError> for Problem {
                 "correct the clock of the store or of the node",
             ),
             StoreError::WrongRegion(reason) => {
-                (format!("the bucket is in another region ({reason})"), "set the cache's region to match")
+                (format!("the bucket is in another region ({reason})"), "set `region` to match")
             }
             StoreError::VirtualHostRequired(reason) => (
                 format!("the store requires virtual-hosted-style addressing ({reason})"),
@@ -188,8 +188,8 @@ mod tests {
         for (status, code, expected) in [
             (403, "AccessDenied", "check that they are valid and allow"),
             (403, "RequestTimeTooSkewed", "correct the clock of the store"),
-            (400, "AuthorizationHeaderMalformed", "set the cache's region"),
-            (301, "PermanentRedirect", "set the cache's region"),
+            (400, "AuthorizationHeaderMalformed", "set `region`"),
+            (301, "PermanentRedirect", "set `region`"),
             (403, "SecondLevelDomainForbidden", "set the cache's addressing to VirtualHost"),
             (507, "", "lower the cache's capacity"),
             (403, "QuotaExceeded", "lower the cache's capacity"),

@@ -19,8 +19,9 @@ use bytes::Bytes;
 pub use self::bucket::fuzzing;
 pub use self::{
     bucket::{
-        Cache, CacheRead, CachedObject, Fill, MAX_RESPONSE_HEADERS_BYTES, OriginId, PendingLookup,
-        ResponseInterceptor, derive_encryption_key, is_valid_encryption_key, s3_client_for_local_listener,
+        Cache, CacheRead, CachedObject, Fill, MAX_RESPONSE_HEADERS_BYTES, ObjectClient, OriginId,
+        PendingLookup, ResponseInterceptor, derive_encryption_key, is_valid_encryption_key,
+        s3_client_for_local_listener,
     },
     disk::{DiskCache, DiskDirectory, DiskFill, DiskLease, DiskObject, DiskRead, DiskSettings},
     error::{StoreError, root_cause},

@@ -25,9 +25,14 @@ pub(super) fn check_kv_store(store: &KvStore, scope: &mut FieldScope<'_>) {
         let message = format!("{max_size} is out of range for a store");
         scope.field("maxSize").report(message, "use a size from 4Mi to 64Gi");
     }
-    if let Some(snapshot) = snapshot.as_ref().filter(|snapshot| snapshot.interval < MIN_SNAPSHOT_INTERVAL) {
-        let message = format!("{} is too short", snapshot.interval);
-        scope.field("snapshot.interval").report(message, "use a duration of at least 1s");
+    let bucket = store.snapshot_bucket.as_ref();
+    for (field, interval) in [
+        ("snapshot.interval", snapshot.as_ref().map(|snapshot| snapshot.interval)),
+        ("snapshotBucket.interval", bucket.map(|bucket| bucket.settings.interval)),
+    ] {
+        if let Some(interval) = interval.filter(|interval| *interval < MIN_SNAPSHOT_INTERVAL) {
+            scope.field(field).report(format!("{interval} is too short"), "use a duration of at least 1s");
+        }
     }
     let mut databases = store.settings.redis.iter().flat_map(|redis| &redis.cache_databases);
     if let Some(database) = databases.find(|database| **database > 15) {

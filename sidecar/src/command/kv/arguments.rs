@@ -91,6 +91,10 @@ pub(super) struct KvServeArgs {
     #[arg(long)]
     plain_text: bool,
 
+    /// Start after this time without the data of peers that do not respond [default: wait for them]
+    #[arg(long, value_name = "DURATION")]
+    sync_timeout: Option<Duration>,
+
     /// Directory in which to persist the data across restarts
     #[arg(long, value_name = "DIR")]
     snapshot: Option<String>,
@@ -175,6 +179,7 @@ impl KvServeArgs {
             group: self.group.clone(),
             digest_key: None,
             peers,
+            snapshot_bucket: None,
         };
         Ok(SidecarConfig { kv: Some(kv), ..SidecarConfig::default() })
     }
@@ -195,6 +200,7 @@ impl KvServeArgs {
             certificate,
             shared_key_file: self.shared_key.clone(),
             plain_text: self.plain_text,
+            sync_timeout: self.sync_timeout,
         }
     }
 

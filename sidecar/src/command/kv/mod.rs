@@ -2,6 +2,7 @@
 //! running store.
 
 mod arguments;
+mod redis_import;
 mod status;
 mod transfer;
 
@@ -37,7 +38,7 @@ enum KvSubcommand {
     Status(KvStatusArgs),
     /// Print the keys of a running store with their values and TTLs, as JSON lines
     Export(ExportArgs),
-    /// Write the keys of an exported file to a running store, and keep its other keys
+    /// Write the keys of an exported file or of a Redis server to a running store, and keep its other keys
     Import(ImportArgs),
     #[command(flatten)]
     Conf(ConfAction),
@@ -53,6 +54,7 @@ pub(super) const EXAMPLES: &str = "Examples:
   sidecar kv get greeting
   sidecar kv export > backup.jsonl
   sidecar kv import backup.jsonl
+  sidecar kv import redis://10.0.0.9:6379
 
   curl -X PUT --data-binary hello 'http://127.0.0.1:7070/map?k=greeting'
   curl 'http://127.0.0.1:7070/map?k=greeting'

@@ -4,13 +4,15 @@ use std::{
     fs::File,
     io::{self, BufReader, Write},
     path::PathBuf,
-    process::ExitCode,
+    process::{self, ExitCode},
+    thread,
 };
 
 use anyhow::Context;
 use clap::Args;
-use kv_export::{Base64, DATABASE_COUNT, Record, read_records};
+use kv_export::{Base64, DATABASE_COUNT, Record, RedisImportArgs, read_records, redis_url};
 
+use super::redis_import;
 use crate::command::store_client::{GetResult, ListedKey, StoreAddressArgs, StoreClient};
 
 /// Redis clients can set longer TTLs than this, which an import would reject.
@@ -28,9 +30,16 @@ pub(super) struct ExportArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
-    /// File written by export, or - for standard input
-    #[arg(default_value = "-")]
+    /// File written by export, - for standard input, or the URL of a Redis server, such as redis://:PASSWORD@HOST
+    #[arg(default_value = "-", value_name = "SOURCE")]
     file: PathBuf,
+
+    #[command(flatten)]
+    redis: RedisImportArgs,
+
+    /// Read the URL from the first line of standard input, and stop at its end
+    #[arg(long, hide = true)]
+    url_on_stdin: bool,
 
     #[command(flatten)]
     store_address: StoreAddressArgs,
@@ -78,6 +87,16 @@ impl ExportArgs {
 
 impl ImportArgs {
     pub(super) fn execute(self) -> anyhow::Result<ExitCode> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut line = String::new();
+        if self.url_on_stdin {
+            io::stdin().read_line(&mut line)?;
+            // `kubectl exec` sends no signal when it is interrupted.
+            thread::spawn(|| process::exit(io::stdin().read_line(&mut String::new()).map_or(1, |_| 130)));
+        }
+        if let Some(url) = redis_url(if self.url_on_stdin { line.trim().as_ref() } else { &self.file }) {
+            return runtime.block_on(redis_import::run(url, &self.redis)).map(|()| ExitCode::SUCCESS);
+        }
         let records = if self.file.as_os_str() == "-" {
             read_records(io::stdin().lock())?
         } else {
@@ -85,7 +104,6 @@ impl ImportArgs {
                 File::open(&self.file).with_context(|| format!("cannot open {}", self.file.display()))?;
             read_records(BufReader::new(file))?
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let store = StoreClient::new(self.store_address.address);
         let total = crds::pluralize(records.len(), "key", "keys");
         for record in records {

@@ -56,7 +56,10 @@ impl ListenerManager {
         mesh: Option<Mesh>,
         state: &Arc<StateDir>,
     ) -> Self {
-        let kv_service = KvService::new(metrics.kv.clone()).with_tls(tls.clone()).with_state_dir(state);
+        let kv_service = KvService::new(metrics.kv.clone())
+            .with_tls(tls.clone())
+            .with_state_dir(state)
+            .with_pod_volume(std::env::var_os(crds::names::volumes::STORE_VARIABLE).map(Into::into));
         let mesh_feeder = mesh.as_ref().map(Mesh::outbound_feeder).unwrap_or_default();
         let draining = JoinSet::new();
         let host =

@@ -1,10 +1,11 @@
 //! Looks up what the policies that share a store or a cache group have in common.
 
-use crds::names::{self, labels};
+use crds::names::{self, annotations, labels};
 use kube::ResourceExt;
+use serde_json::Value;
 
-use super::{ObjectKey, OwnedKind, store::Index};
-use crate::inject::kv_group;
+use super::{ObjectKey, OwnedKind, objects::workload_id, store::Index};
+use crate::inject::{InjectError, SYSTEM_NAMESPACE, kv_group, select::resolve_recorded_policy};
 
 impl Index {
     /// Returns the [`labels::MAIN_POLICY_NAME`] label of the pods injected with this policy, if they all have the
@@ -26,6 +27,50 @@ impl Index {
                 !names::is_part_of_combined_policy(&group.name, pod.injected_policy().unwrap_or_default())
                     && pod.groups().any(|name| name == group.name)
             })
+    }
+
+    /// Returns what tells this cluster from others, if the namespaces are known.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.namespaces.get(&ObjectKey::new("", SYSTEM_NAMESPACE))?.uid.clone()
+    }
+
+    /// Fails if a new pod that gets `policy` would lack a store that running pods of its workload have through another
+    /// policy. Its rollout would erase the data.
+    pub fn check_store_succession(
+        &self,
+        namespace: &str,
+        pod: &Value,
+        policy: &str,
+    ) -> Result<(), InjectError> {
+        let metadata = &pod["metadata"];
+        let mut owners = metadata["ownerReferences"].as_array().into_iter().flatten();
+        let workload = owners.find(|owner| owner["controller"] == true).and_then(|owner| {
+            workload_id(
+                owner["kind"].as_str()?,
+                owner["name"].as_str()?,
+                metadata["labels"]["pod-template-hash"].as_str(),
+            )
+        });
+        for config_map in self.owned_objects(OwnedKind::ConfigMap).values_in(namespace) {
+            let former = &config_map.policy.name;
+            let store = config_map.store.as_ref().and_then(|store| store.group.split_once('/'));
+            let Some((_, store)) = store.filter(|_| workload.is_some() && former != policy) else { continue };
+            let is_held = || {
+                let by_policy = self.pods_by_policy(namespace);
+                by_policy.injected_pods(former).any(|old| old.workload == workload && !old.terminating)
+            };
+            let is_kept = || {
+                let new = resolve_recorded_policy(&self.effective_policies(namespace), namespace, policy);
+                new.and_then(|new| kv_group::store_name(&new)).as_deref() == Some(store)
+            };
+            if metadata["annotations"][annotations::DISCARD_STORE] != store && is_held() && !is_kept() {
+                return Err(InjectError::StoreLeftBehind {
+                    policy: policy.to_owned(),
+                    store: store.to_owned(),
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Returns the digest key that the applied configurations give to a store. Peers reject any other.
@@ -60,6 +105,40 @@ mod tests {
     fn config(index: &Index, policy: &str) -> SidecarConfig {
         let key = ObjectKey::new("a", policy);
         resolve(&key, index.policy(&key).unwrap().policy.as_ref().unwrap(), index, "cluster.local").config
+    }
+
+    #[test]
+    fn new_pod_must_not_leave_its_workloads_store_behind() {
+        let index = Index::default();
+        let pod = |replica_set: &str, annotations: Value| {
+            let (_, hash) = replica_set.split_once('-').unwrap();
+            let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": replica_set, "uid": hash, "controller": true});
+            json!({"metadata": {
+                "name": "pod", "labels": {"pod-template-hash": hash}, "annotations": annotations, "ownerReferences": [owner],
+            }})
+        };
+        let old =
+            serde_json::from_value(pod("site-1", json!({annotations::INJECTED_POLICY: "web"}))).unwrap();
+        let changes = Vec::from_iter(index.pods.set(ObjectKey::new("a", "pod"), PodInfo::parse(old, false)));
+        index.apply_pod_changes(&changes);
+        add_applied_key(&index, "web", "key");
+        for (policy, spec) in [("renamed", "kv: {}"), ("named", "kv: {name: web}"), ("plain", "priority: 1")]
+        {
+            testing::add_policy_with_spec(&index, "a", policy, spec);
+        }
+        for (replica_set, discarded, policy, is_admitted) in [
+            ("site-2", "", "web", true),
+            ("site-2", "", "named", true),
+            ("site-2", "", "renamed", false),
+            ("site-1", "", "plain", false),
+            ("site-2", "other", "renamed", false),
+            ("site-2", "web", "renamed", true),
+            ("job-2", "", "renamed", true),
+        ] {
+            let new = pod(replica_set, json!({annotations::DISCARD_STORE: discarded}));
+            let verdict = index.check_store_succession("a", &new, policy);
+            assert_eq!(verdict.is_ok(), is_admitted, "{replica_set} {discarded} {policy}: {verdict:?}");
+        }
     }
 
     fn add_applied_key(index: &Index, policy: &str, key: &str) {

@@ -3,7 +3,10 @@
 //! Everything else is dropped when the event arrives, so memory scales with opted-in pods and policies rather
 //! than with cluster size.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+};
 
 use crds::{
     admin::configuration_hash,
@@ -45,6 +48,7 @@ const NATIVE_SIDECARS_MIN_MINOR: u32 = 29;
 /// Services, and its ID ranges on OpenShift.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NamespaceInfo {
+    pub(super) uid: Option<String>,
     export_to: BTreeSet<String>,
     pub labels: BTreeMap<String, String>,
     pub id_ranges: Option<IdRanges>,
@@ -52,10 +56,11 @@ pub struct NamespaceInfo {
 
 impl NamespaceInfo {
     pub fn parse(namespace: PartialObjectMeta<Namespace>) -> Option<Self> {
-        let ObjectMeta { annotations, labels, .. } = namespace.metadata;
+        let ObjectMeta { annotations, labels, uid, .. } = namespace.metadata;
         let annotations = annotations.unwrap_or_default();
         let export_to = annotations.get(annotations::EXPORT_TO).map_or("", String::as_str);
         Some(Self {
+            uid,
             labels: labels.unwrap_or_default(),
             id_ranges: IdRanges::from_annotations(&annotations),
             ..Self::from_export_annotation(export_to)
@@ -89,6 +94,8 @@ pub struct PodInfo {
     pub terminating: bool,
     /// UID of the pod's controller, if that controller would replace it after an eviction.
     pub owner_uid: Option<String>,
+    /// Identifies that controller, or its Deployment, within the namespace.
+    pub workload: Option<u64>,
     /// Whether the pod has no controller.
     pub has_no_controller: bool,
     /// Creation time in Unix seconds, by the API server's clock.
@@ -126,6 +133,13 @@ impl PodInfo {
             opted_in,
             terminating: deletion_timestamp.is_some(),
             has_no_controller: owner.is_none(),
+            workload: owner.as_ref().and_then(|owner| {
+                workload_id(
+                    &owner.kind,
+                    &owner.name,
+                    labels.as_ref()?.get("pod-template-hash").map(String::as_str),
+                )
+            }),
             owner_uid: owner
                 .filter(|owner| OWNER_KINDS_THAT_REPLACE_PODS.contains(&owner.kind.as_str()))
                 .map(|owner| owner.uid),
@@ -169,6 +183,13 @@ impl PodInfo {
     fn annotation(&self, name: &str) -> Option<&str> {
         self.annotations.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
+}
+
+/// Returns a value that the pods of one workload share, also across its revisions, if the workload replaces its pods.
+pub(super) fn workload_id(owner_kind: &str, owner_name: &str, template_hash: Option<&str>) -> Option<u64> {
+    let name = template_hash.and_then(|hash| owner_name.strip_suffix(hash)).unwrap_or(owner_name);
+    let id = BuildHasherDefault::<DefaultHasher>::new().hash_one((owner_kind, name));
+    OWNER_KINDS_THAT_REPLACE_PODS.contains(&owner_kind).then_some(id)
 }
 
 /// Whether a node's kubelet supports native sidecars.

@@ -1,4 +1,4 @@
-//! The disk space of a policy's caches: an emptyDir that the sidecar gets, or one of the pod's own volumes.
+//! The disk space of a policy's caches and store: an emptyDir that the sidecar gets, or one of the pod's own volumes.
 
 use std::path::{Component, Path};
 
@@ -13,6 +13,8 @@ use super::{InjectError, pod::PodView};
 /// Cluster Autoscaler keeps a node if one of its pods has an emptyDir on disk that this annotation does not list.
 pub(super) const SAFE_TO_EVICT_ANNOTATION: &str =
     "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
+
+const DISK_VOLUMES: [&str; 2] = [volumes::CACHE, volumes::STORE];
 
 /// The size of the volume as a percentage of the caches' capacity. The kubelet evicts a pod that exceeds the
 /// size, so the volume has room for file system overhead.
@@ -52,16 +54,25 @@ impl<'a> CacheVolume<'a> {
     }
 }
 
-/// Returns the pod's [`SAFE_TO_EVICT_ANNOTATION`] with the cache's volume added.
-pub(super) fn add_safe_to_evict(pod: &PodView<'_>) -> String {
-    let own = safe_to_evict(pod).filter(|name| *name != volumes::CACHE);
-    own.chain([volumes::CACHE]).collect::<Vec<_>>().join(",")
+/// Returns the most that the store's emptyDir holds, or `None` if it needs none: two snapshots and a journal, each with
+/// the store's values and tombstones.
+pub(super) fn store_volume_mib(policy: &SidecarPolicySpec) -> Option<u64> {
+    let store = policy.kv.as_ref().filter(|store| store.snapshot.is_none())?;
+    Some(3 * (store.max_size.bytes().div_ceil(1 << 20) + 16))
 }
 
-/// Returns the pod's [`SAFE_TO_EVICT_ANNOTATION`] without the cache's volume, or `None` if that is not listed.
+/// Returns the pod's [`SAFE_TO_EVICT_ANNOTATION`] with the sidecar's volumes on disk added, if it gets any.
+pub(super) fn add_safe_to_evict(pod: &PodView<'_>, policy: &SidecarPolicySpec) -> Option<String> {
+    let cache = CacheVolume::for_policy(policy).map(|_| volumes::CACHE);
+    let store = store_volume_mib(policy).map(|_| volumes::STORE);
+    let own = safe_to_evict(pod).filter(|name| !DISK_VOLUMES.contains(name));
+    cache.or(store).map(|_| own.chain(cache).chain(store).collect::<Vec<_>>().join(","))
+}
+
+/// Returns the pod's [`SAFE_TO_EVICT_ANNOTATION`] without the sidecar's volumes, or `None` if none is listed.
 pub(super) fn remove_safe_to_evict(pod: &PodView<'_>) -> Option<String> {
-    let (cache, own): (Vec<_>, Vec<_>) = safe_to_evict(pod).partition(|name| *name == volumes::CACHE);
-    (!cache.is_empty()).then(|| own.join(","))
+    let (added, own): (Vec<_>, Vec<_>) = safe_to_evict(pod).partition(|name| DISK_VOLUMES.contains(name));
+    (!added.is_empty()).then(|| own.join(","))
 }
 
 fn safe_to_evict<'a>(pod: &PodView<'a>) -> std::str::SplitTerminator<'a, char> {

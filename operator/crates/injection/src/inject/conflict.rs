@@ -30,7 +30,8 @@ use super::{
 
 /// Volume names reserved for the sidecar in every injected pod. The volumes for configuration files are
 /// checked separately, and only if the policy has files.
-const RESERVED_VOLUMES: [&str; 4] = [volumes::CONFIG, volumes::TOKEN, volumes::STATE, volumes::SECRETS];
+const RESERVED_VOLUMES: [&str; 5] =
+    [volumes::CONFIG, volumes::TOKEN, volumes::STATE, volumes::SECRETS, volumes::STORE];
 
 /// Fails if the pod uses a reserved container or volume name. Volumes from an earlier injection are not
 /// conflicts.

@@ -97,6 +97,13 @@ pub enum InjectError {
     )]
     KvGroupConflict { value: String, policy: String, expected: String },
 
+    #[error(
+        "the workload's running pods have the key-value store {store}, which policy {policy} lacks, so a rollout would \
+         erase its data: set `kv.name: {store}` in that policy, or discard the data with the annotation \
+         `sidecar.io/discard-store: {store}` on the pod template"
+    )]
+    StoreLeftBehind { policy: String, store: String },
+
     #[error("the pod already has a {what} named {name}, which is reserved for the sidecar: rename it")]
     ReservedName { what: &'static str, name: &'static str },
 

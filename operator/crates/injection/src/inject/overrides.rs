@@ -12,7 +12,7 @@ use crds::{
 use super::{InjectError, error::quote_truncated};
 
 /// Annotations that users may set on a pod.
-const USER_ANNOTATIONS: [&str; 10] = [
+const USER_ANNOTATIONS: [&str; 11] = [
     annotations::INJECT,
     annotations::POLICY,
     annotations::MODE,
@@ -23,6 +23,7 @@ const USER_ANNOTATIONS: [&str; 10] = [
     annotations::MEMORY_LIMIT,
     annotations::APP_LISTEN_ADDRESS,
     annotations::REWRITE_PROBES,
+    annotations::DISCARD_STORE,
 ];
 
 /// Value of the `listens-on` annotation for containers that bind only the pod IP.

@@ -8,9 +8,7 @@ use crds::{
 use kube::ResourceExt;
 
 use super::{
-    DEFAULT_CONTAINER_ANNOTATION, InjectError,
-    cache::{self, CacheVolume},
-    describe_injection,
+    DEFAULT_CONTAINER_ANNOTATION, InjectError, cache, describe_injection,
     pod::{self, PodView},
     pod_profile::PodProfile,
     template::SidecarTemplate,
@@ -51,8 +49,8 @@ pub(super) fn injection_annotations(
     if pod.annotation(DEFAULT_CONTAINER_ANNOTATION).is_none() {
         record.extend(first.map(|first| (DEFAULT_CONTAINER_ANNOTATION, first.to_owned())));
     }
-    if CacheVolume::for_policy(&policy.spec).is_some() {
-        record.push((cache::SAFE_TO_EVICT_ANNOTATION, cache::add_safe_to_evict(pod)));
-    }
+    record.extend(
+        cache::add_safe_to_evict(pod, &policy.spec).map(|names| (cache::SAFE_TO_EVICT_ANNOTATION, names)),
+    );
     Ok(record)
 }

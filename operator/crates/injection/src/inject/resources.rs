@@ -12,7 +12,11 @@ use kube::ResourceExt;
 use serde_json::{Map, Value};
 
 use super::{
-    InjectError, bounds::SidecarBounds, cache::CacheVolume, limit_range::LimitRange, overrides::PodOverrides,
+    InjectError,
+    bounds::SidecarBounds,
+    cache::{CacheVolume, store_volume_mib},
+    limit_range::LimitRange,
+    overrides::PodOverrides,
     pod_profile::PodProfile,
 };
 
@@ -151,7 +155,12 @@ impl SidecarResources {
             storage_limit: quantity(storage_limit),
         };
         if let Some(volume) = CacheVolume::for_policy(&policy.spec) {
-            resources.add_cache_volume(volume.size_mib(), profile)?;
+            resources.add_volume(volume.size_mib(), profile)?;
+        }
+        // Most stores are small, so the volume counts only where it could get the pod evicted.
+        let is_limited = profile.has_storage_limit || resources.storage_limit.is_some();
+        if let Some(size_mib) = store_volume_mib(&policy.spec).filter(|_| is_limited) {
+            resources.add_volume(size_mib, profile)?;
         }
         if profile.guaranteed {
             resources.cpu_request.clone_from(&resources.cpu_limit);
@@ -160,9 +169,9 @@ impl SidecarResources {
         Ok(resources)
     }
 
-    /// Adds the cache's emptyDir to the ephemeral storage. A limit is set only if the pod already has one,
+    /// Adds an emptyDir to the ephemeral storage. A limit is set only if the pod already has one,
     /// because it would otherwise cap the application's storage too.
-    fn add_cache_volume(&mut self, size_mib: u64, profile: &PodProfile) -> Result<(), InjectError> {
+    fn add_volume(&mut self, size_mib: u64, profile: &PodProfile) -> Result<(), InjectError> {
         let to_mib = |quantity: &Quantity| quantity.ceil().div_ceil(1 << 20);
         let with_volume = |mib: u128| parse_quantity(&format!("{}Mi", mib + u128::from(size_mib)));
         let request = self.storage_request.as_ref().map_or(0, to_mib);

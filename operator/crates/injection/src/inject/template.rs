@@ -228,6 +228,13 @@ impl SidecarTemplate {
                 variables.push(cache.env_var());
             }
         }
+        if cache::store_volume_mib(&policy.spec).is_some() {
+            add_mount(&mut container, volumes::STORE, volumes::STORE_PATH, false);
+            added.push((volumes::STORE, json!({"name": volumes::STORE, "emptyDir": {}})));
+            if let Some(variables) = container["env"].as_array_mut() {
+                variables.push(json!({"name": volumes::STORE_VARIABLE, "value": volumes::STORE_PATH}));
+            }
+        }
         let secrets = SecretRefs::from_policy(policy);
         let required = secrets.required();
         let optional = secrets.optional_keys();

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Volumes that an injection may add.
-pub const INJECTED_VOLUMES: [&str; 9] = [
+pub const INJECTED_VOLUMES: [&str; 10] = [
     volumes::CONFIG,
     volumes::TOKEN,
     volumes::STATE,
@@ -28,6 +28,7 @@ pub const INJECTED_VOLUMES: [&str; 9] = [
     volumes::CREDENTIALS,
     volumes::S3_CERTIFICATE,
     volumes::CACHE,
+    volumes::STORE,
 ];
 
 /// Returns the pod as it was before injection.

@@ -8,10 +8,13 @@ mod tls;
 mod unprotected_ports;
 
 use crds::{
-    config::{AwsCredentials, CapturedName, HttpListener, L4Site, Site, TcpListener, TcpRoute, UdpListener},
+    config::{
+        AwsCredentials, CapturedName, HttpListener, KvBucket, L4Site, Site, TcpListener, TcpRoute,
+        UdpListener,
+    },
     policy::{
-        AwsCredentialsSpec, HttpListenerSpec, L4SiteSpec, SiteSpec, TcpListenerSpec, TcpRouteSpec,
-        UdpListenerSpec,
+        AwsCredentialsSpec, HttpListenerSpec, KvBucketSpec, L4SiteSpec, SiteSpec, TcpListenerSpec,
+        TcpRouteSpec, UdpListenerSpec,
     },
 };
 pub(crate) use requests::cache_name;
@@ -73,6 +76,10 @@ impl<'a> ListenerConverter<'a> {
     /// Converts the settings for the AWS credentials served to the pod's containers.
     pub(crate) fn convert_aws_credentials(&mut self, spec: &'a AwsCredentialsSpec) -> AwsCredentials {
         requests::convert_aws_credentials(spec, &mut self.secrets)
+    }
+
+    pub(crate) fn convert_kv_bucket(&mut self, spec: &'a KvBucketSpec) -> KvBucket {
+        requests::convert_kv_bucket(spec, &mut self.secrets)
     }
 
     pub(crate) fn convert_tcp(&mut self, listener: &'a TcpListenerSpec) -> TcpListener {

@@ -3,14 +3,14 @@
 use crds::{
     config::{
         AllowRule, ApiKeys, ApiKeysFile, ApiKeysSettings, Authentication, AwsCredentials, AwsKeyFiles,
-        AwsSigv4, Cache, CacheFill, ClaimRule, FillKeySettings, HeadersFile, Jwks, JwksFile, Jwt, LocalCache,
-        Oidc, OidcClientFiles, PasswordsFile, TraceExport, Tracing,
+        AwsSigv4, Cache, CacheFill, ClaimRule, FillKeySettings, HeadersFile, Jwks, JwksFile, Jwt, KvBucket,
+        LocalCache, Oidc, OidcClientFiles, PasswordsFile, TraceExport, Tracing,
     },
     names::{aws, policy_label, volumes},
     policy::{
         ACCESS_KEY_FIELD, AuthenticationSpec, AwsCredentialsSpec, AwsSigv4Spec, CLIENT_ID_FIELD,
-        CLIENT_SECRET_FIELD, COOKIE_SECRET_FIELD, CacheSpec, ENCRYPTION_KEY_FIELD, JwtSpec, OidcSpec,
-        SECRET_KEY_FIELD, SecretReference, TracingSpec,
+        CLIENT_SECRET_FIELD, COOKIE_SECRET_FIELD, CacheSpec, ENCRYPTION_KEY_FIELD, JwtSpec, KvBucketSpec,
+        OidcSpec, SECRET_KEY_FIELD, SecretReference, TracingSpec,
     },
 };
 use validation::find_missing_allow;
@@ -130,6 +130,17 @@ pub(super) fn convert_sigv4<'a>(spec: &'a AwsSigv4Spec, secrets: &mut SecretRefs
 fn convert_aws_keys<'a>(secret: Option<&'a SecretReference>, secrets: &mut SecretRefs<'a>) -> AwsKeyFiles {
     let mut file = |key| secret.map(|secret| secrets.require_file(&secret.name, key));
     AwsKeyFiles { access_key_file: file(ACCESS_KEY_FIELD), secret_key_file: file(SECRET_KEY_FIELD) }
+}
+
+pub(super) fn convert_kv_bucket<'a>(spec: &'a KvBucketSpec, secrets: &mut SecretRefs<'a>) -> KvBucket {
+    let secret = &spec.credentials_secret.name;
+    KvBucket {
+        settings: spec.settings.clone(),
+        seal_key_file: secrets.require_file(secret, ENCRYPTION_KEY_FIELD),
+        access_key_file: Some(secrets.optional_file(secret, ACCESS_KEY_FIELD)),
+        secret_key_file: Some(secrets.optional_file(secret, SECRET_KEY_FIELD)),
+        ca_file: spec.ca_secret.as_ref().map(|secret| secrets.require_ca_file(secret)),
+    }
 }
 
 pub(super) fn convert_aws_credentials<'a>(

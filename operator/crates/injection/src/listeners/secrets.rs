@@ -36,6 +36,10 @@ impl<'a> SecretRefs<'a> {
         spec.aws_credentials
             .iter()
             .for_each(|credentials| drop(converter.convert_aws_credentials(credentials)));
+        spec.kv
+            .iter()
+            .flat_map(|kv| &kv.snapshot_bucket)
+            .for_each(|bucket| drop(converter.convert_kv_bucket(bucket)));
         converter.secrets
     }
 

@@ -52,7 +52,9 @@ impl Admission {
         let namespace = workload.namespace.as_str();
         let mut pod = match workload.source {
             WorkloadSource::Cluster => template.clone(),
-            WorkloadSource::Files | WorkloadSource::Pod => without_sidecar(template),
+            WorkloadSource::Files | WorkloadSource::Removed | WorkloadSource::Pod => {
+                without_sidecar(template)
+            }
         };
         if pod.is_object() && pod["metadata"].is_null() {
             pod["metadata"] = json!({});

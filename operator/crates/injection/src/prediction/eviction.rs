@@ -43,7 +43,8 @@ pub fn find_eviction_obstacle(
              kv.name, or restart the pod yourself"
         ));
     }
-    let fix = "add a replica, set kv.snapshot, or start a new pod first, as a Deployment's rollout does";
-    (members.len() == 1 && store.settings.snapshot.is_none())
+    let fix =
+        "add a replica, set kv.snapshotBucket, or start a new pod first, as a Deployment's rollout does";
+    (members.len() == 1 && store.settings.snapshot.is_none() && store.snapshot_bucket.is_none())
         .then(|| format!("no other pod has the data of store {name}: {fix}"))
 }

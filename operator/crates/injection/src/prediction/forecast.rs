@@ -19,7 +19,7 @@ use super::{
 use crate::{
     index::PolicyList,
     inject::{
-        InjectError, describe_injection,
+        InjectError, describe_injection, kv_group,
         s3::S3Usage,
         select::{is_cluster_scoped, resolve_recorded_policy, selector_matches, selects_everything},
     },
@@ -55,7 +55,11 @@ pub fn predict(change: &PolicyChange, workloads: &[Workload], environment: &Envi
         without_duplicates(findings)
     };
     let check_workload = |case: &Case<'_>| {
-        let mut findings = case.check_new_pods();
+        let mut findings = case.check_last_copy(&cases);
+        if case.workload.source == WorkloadSource::Removed {
+            return findings;
+        }
+        findings.extend(case.check_new_pods());
         findings.extend(case.check_unused_s3(&cases));
         if matches!(case.new, Admission::NotOptedIn) {
             findings.extend(case.check_missing_opt_in(change, is_used));
@@ -66,7 +70,12 @@ pub fn predict(change: &PolicyChange, workloads: &[Workload], environment: &Envi
     Forecast {
         policies: change.proposed.iter().map(check_proposed).collect(),
         workloads: cases.iter().map(check_workload).collect(),
-        s3: cases.iter().map(|case| case.new.injected()?.s3.clone()).collect(),
+        s3: cases
+            .iter()
+            .map(|case| {
+                case.new.injected().filter(|_| case.workload.source != WorkloadSource::Removed)?.s3.clone()
+            })
+            .collect(),
     }
 }
 
@@ -89,6 +98,12 @@ fn check_without_workloads(
     let mut findings = check_own_services(policy, namespace, &labels, environment);
     findings.extend(compare_configs(old.as_ref(), &environment.resolve(namespace, policy)));
     findings
+}
+
+/// Returns whether a store outlives its pods, which get the configuration `new` before they stop.
+fn is_saved(store: &KvStore, new: &SidecarConfig) -> bool {
+    let keeps_bucket = new.kv.as_ref().is_some_and(|new| new.snapshot_bucket.is_some());
+    store.settings.snapshot.is_some() || store.snapshot_bucket.is_some() && keeps_bucket
 }
 
 fn without_duplicates(findings: Vec<Finding>) -> Vec<Finding> {
@@ -141,6 +156,7 @@ impl<'a> Case<'a> {
         let is_visible =
             is_cluster_scoped(policy) || policy.metadata.namespace.as_ref() == Some(&self.workload.namespace);
         is_visible
+            && self.workload.source != WorkloadSource::Removed
             && (is_for_new_pods
                 || self.running.iter().any(|pod| is_part_of_combined_policy(&name, &pod.policy)))
     }
@@ -264,7 +280,9 @@ impl<'a> Case<'a> {
                 let new_config = self.environment.resolve(&self.workload.namespace, &new.policy);
                 let restart = self.describe_restart(pod, new);
                 let kept = store.filter(|store| check_store(store, new_config.kv.as_ref()).is_none());
-                let kept = kept.filter(|_| restart.is_some()).and_then(|store| self.check_update(store));
+                let kept = kept
+                    .filter(|_| restart.is_some())
+                    .and_then(|store| self.check_update(store, &new_config));
                 return restart.into_iter().chain(kept).chain(compare_configs(config, &new_config)).collect();
             }
             Admission::Rejected(_) => return Vec::new(),
@@ -277,16 +295,46 @@ impl<'a> Case<'a> {
         [warning].into_iter().chain(unserved.into_iter().flatten()).collect()
     }
 
+    /// Reports the stores that no pod has once this workload has none.
+    fn check_last_copy(&self, all: &[Self]) -> Vec<Finding> {
+        let namespace = &self.workload.namespace;
+        let resolve = |policies: &PolicyList, name: &str| {
+            Some(self.environment.resolve(namespace, &*resolve_recorded_policy(policies, namespace, name)?))
+        };
+        let is_held = |store: &KvStore| {
+            let others =
+                all.iter().filter(|other| other.workload.namespace == *namespace && !other.has_no_pods());
+            let mut names = others.filter_map(|other| kv_group::store_name(&other.new.injected()?.policy));
+            names.any(|name| name == store_name(store))
+        };
+        let lost = self.running.iter().filter(|_| self.has_no_pods()).filter_map(|pod| {
+            let old = resolve(&self.before, &pod.policy).or_else(|| pod.retained_config.clone())?;
+            let new = resolve(&self.after, &pod.policy).unwrap_or_else(|| old.clone());
+            let store = old.kv.filter(|store| !is_saved(store, &new) && !is_held(store))?;
+            let message =
+                format!("all its pods would stop, so the data of store {} would be lost", store_name(&store));
+            Some(
+                Finding::new(Effect::DataLoss, message)
+                    .with_fix("keep a pod, or first roll out kv.snapshotBucket"),
+            )
+        });
+        lost.collect()
+    }
+
+    fn has_no_pods(&self) -> bool {
+        self.workload.replicas == Some(0) || self.workload.source == WorkloadSource::Removed
+    }
+
     /// Predicts whether the data reaches new pods that have the same store. They copy it from the old ones.
-    fn check_update(&self, store: &KvStore) -> Option<Finding> {
+    fn check_update(&self, store: &KvStore, new: &SidecarConfig) -> Option<Finding> {
         let name = store_name(store);
         if self.workload.replicas.unwrap_or(1).max(1) > self.workload.pods_stopped_first {
             let message = format!("a rolling update keeps the data of store {name}");
             return Some(Finding::new(Effect::DataKept, message));
         }
         let message = format!("an update stops all pods first, so it would lose the data of store {name}");
-        let fix = "start a new pod before the last old one stops, or set kv.snapshot on a persistent volume";
-        store.settings.snapshot.is_none().then(|| Finding::new(Effect::DataLoss, message).with_fix(fix))
+        let fix = "start a new pod before the last old one stops, or first roll out kv.snapshotBucket";
+        (!is_saved(store, new)).then(|| Finding::new(Effect::DataLoss, message).with_fix(fix))
     }
 
     fn describe_restart(&self, pod: &RunningPod, new: &InjectedPod) -> Option<Finding> {

@@ -30,6 +30,8 @@ pub struct Workload {
 pub enum WorkloadSource {
     /// The manifests that are applied along with the policies.
     Files,
+    /// The manifests of the previous release, if the new ones lack the workload.
+    Removed,
     /// An object in the cluster.
     Cluster,
     /// The workload's newest pod.

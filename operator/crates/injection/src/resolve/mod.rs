@@ -254,7 +254,13 @@ impl<'a> PolicyResolver<'a> {
         let store = ObjectKey::new(self.namespace, kv_group::store_name(policy)?);
         let is_added = kv_group::added_store(policy).is_some() || self.index.is_addition(main);
         let uid = || kv_group::owner_uid(policy).map(str::to_owned);
+        let bucket = self.spec.kv.as_ref()?.snapshot_bucket.as_ref();
+        let mut snapshot_bucket = bucket.map(|spec| self.converter.convert_kv_bucket(spec));
+        if let Some(bucket) = snapshot_bucket.as_mut().filter(|bucket| bucket.settings.prefix.is_none()) {
+            bucket.settings.prefix = self.index.cluster_id();
+        }
         Some(KvStore {
+            snapshot_bucket,
             settings: settings
                 .map_snapshot_location(|mount| SnapshotDirectory { directory: mount.mount_path.clone() }),
             group: store.to_string(),
@@ -330,6 +336,7 @@ impl<'a> PolicyResolver<'a> {
             certificate: None,
             shared_key_file: None,
             plain_text: false,
+            sync_timeout: None,
         }
     }
 

@@ -27,7 +27,7 @@ use operator_injection::{
         openshift::IdRanges,
         select::{is_cluster_scoped, resolve_recorded_policy},
     },
-    prediction::{Environment, Forecast, PolicyChange, PolicySet, Workload, predict},
+    prediction::{Environment, Forecast, PolicyChange, PolicySet, Workload, WorkloadSource, predict},
     resolve::deleted::LastAppliedConfig,
 };
 
@@ -79,6 +79,8 @@ impl PredictionInputs {
         let is_guess = client.is_none() && proposed.iter().all(|workload| workload.namespace != namespace);
         let home =
             proposed.first().filter(|_| is_guess).map_or(namespace, |first| &first.namespace).to_owned();
+        let earlier = workloads::from_manifests(&previous.documents, namespace);
+        add_removed(&mut proposed, &earlier);
         if let Some(client) = client {
             let policies = || files.policies.iter().chain(&previous.policies);
             if !(policies().any(is_cluster_scoped) && inputs.read_scope(client, None).await) {
@@ -91,7 +93,7 @@ impl PredictionInputs {
                 }
             }
         } else if !previous.documents.is_empty() {
-            assume_running(&mut proposed, &workloads::from_manifests(&previous.documents, namespace));
+            assume_running(&mut proposed, &earlier);
         }
         inputs.add_namespace_labels(&files.documents);
         limits::load_limits_from_manifests(&mut inputs.cluster, &files.documents, namespace);
@@ -275,9 +277,19 @@ fn items_if_installed<K: Clone>(listed: Result<ObjectList<K>, kube::Error>) -> R
 fn assume_running(proposed: &mut [Workload], previous: &[Workload]) {
     for workload in proposed {
         let same = previous.iter().find(|old| workloads::key(old) == workloads::key(workload));
-        workload.previous_template =
-            same.or(previous.is_empty().then_some(&*workload)).map(|old| old.template.clone());
+        let old = same.or(previous.is_empty().then_some(&*workload)).filter(|old| old.replicas != Some(0));
+        workload.previous_template = old.map(|old| old.template.clone());
     }
+}
+
+/// Adds the long-running workloads that only the previous release has, unless the new files have no workloads at all.
+fn add_removed(proposed: &mut Vec<Workload>, previous: &[Workload]) {
+    let kept: BTreeSet<_> = proposed.iter().map(workloads::key).collect();
+    let removed = previous.iter().filter(|old| {
+        let is_long_running = matches!(old.kind.as_str(), "Deployment" | "StatefulSet" | "DaemonSet");
+        is_long_running && !kept.is_empty() && !kept.contains(&workloads::key(old))
+    });
+    proposed.extend(removed.map(|old| Workload { source: WorkloadSource::Removed, ..old.clone() }));
 }
 
 fn apply_files(policies: &mut PolicySet, files: &LoadedPolicyFiles, home: &str, created: Option<&Time>) {

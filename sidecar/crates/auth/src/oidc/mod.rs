@@ -54,6 +54,7 @@ use sidecar_base::{
 };
 use sidecar_core::shared_store::SharedStore;
 use sidecar_http_types::{message::RequestHead, reply::Rejection};
+pub use store::connect_to_redis;
 use tokio::runtime::Handle;
 
 pub(super) use self::endpoints::{challenge, deny_user, load_session, match_endpoint, serve};

@@ -69,6 +69,9 @@ pub struct Endpoint {
     pub pod_name: Option<Arc<str>>,
     /// The UID of that pod, which tells it from an earlier pod with the same address.
     pub pod_uid: Option<Arc<str>>,
+    /// The pod's own conditions, which differ from the endpoint's in a Service that publishes unready addresses.
+    pub is_pod_ready: bool,
+    pub is_pod_terminating: bool,
     /// The Service that the endpoint belongs to, as `NAMESPACE/NAME`.
     pub service: Option<Arc<str>>,
 }
@@ -136,6 +139,8 @@ impl Endpoint {
             is_cluster_ip: false,
             pod_name: None,
             pod_uid: None,
+            is_pod_ready: false,
+            is_pod_terminating: false,
             service: None,
         }
     }

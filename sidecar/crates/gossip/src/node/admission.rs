@@ -93,7 +93,7 @@ impl Node {
     }
 
     /// Returns the bytes that count against `max_size`: values, their keys and per-entry overhead.
-    pub(super) fn value_bytes(&self) -> usize {
+    pub fn value_bytes(&self) -> usize {
         self.store.value_bytes() + self.expiry.memory_bytes()
     }
 

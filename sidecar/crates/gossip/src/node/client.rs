@@ -173,7 +173,7 @@ impl Node {
         }
         let version = Version::for_tombstone(self.clock.next_timestamp(now), self.settings.boot_id);
         if existing.is_some_and(|id| self.remove_if_local_only(id)) {
-            self.deletions.record_deletion(key, version, true);
+            self.change_log.record_deletion(key, version, true);
         } else {
             self.apply_local_write(now, existing, key, version, &[], None);
         }
@@ -245,7 +245,7 @@ impl Node {
 
     /// Counts the keys that have a value, which excludes the members of collections.
     pub fn key_count(&self) -> usize {
-        let collections = self.store.generations.0.values();
+        let collections = self.store.generations.sizes.values();
         self.store.value_count() - collections.map(|size| size.members + size.removed_members).sum::<usize>()
     }
 

@@ -2,11 +2,11 @@
 
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
-use super::output::CloseReason;
+use super::{order::Subscriptions, output::CloseReason};
 use crate::{
     clock::Timestamp,
     store::{Digest, EntryId},
-    wire::{FrameReader, LowWatermark, NodeInfo, ShareOffer},
+    wire::{FrameReader, LowWatermark, NodeInfo, ShareOffer, Term},
 };
 
 /// Backpressure threshold. Once this many bytes are buffered for a peer, pushes skip it and its requests are
@@ -50,6 +50,10 @@ pub(super) struct PeerConnection {
     pub(super) round_trip: Duration,
     /// The start of a long request or reply.
     pub(super) fragments: Vec<u8>,
+    /// What the peer has told this node, as its primary.
+    pub(super) subscriptions: Subscriptions,
+    /// The term in which the peer, as the primary, is told about this node's subscriptions.
+    pub(super) subscriptions_sent_in: Option<Term>,
     /// Unacknowledged pushes: the request ID of each, and the local writes that it carried.
     pending_pushes: VecDeque<(u64, Vec<(EntryId, Timestamp)>)>,
     reader: FrameReader,
@@ -90,6 +94,8 @@ impl PeerConnection {
             next_ping_at: Duration::ZERO,
             round_trip: Duration::ZERO,
             fragments: Vec::new(),
+            subscriptions: Subscriptions::new(),
+            subscriptions_sent_in: None,
             pending_pushes: VecDeque::new(),
             reader: FrameReader::default(),
             unsent_bytes: 0,

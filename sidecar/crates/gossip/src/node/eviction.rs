@@ -20,6 +20,10 @@ impl Node {
         self.caches.is_any_declared()
     }
 
+    pub fn is_cache(&self, database: u8) -> bool {
+        self.caches.is_declared(database)
+    }
+
     /// Sets the databases from which this node evicts when it needs room.
     pub fn set_cache_databases(&mut self, databases: &[u8]) {
         self.caches.declare(databases);

@@ -1,6 +1,6 @@
 //! Reads and writes [collections](crate::collection), and drops the members of those that have ended.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use super::{
     Node, admission::check_key_and_value, capacity::value_size_with_overhead, error::WriteError,
@@ -26,7 +26,7 @@ pub(super) struct Orphans {
 
 impl Node {
     pub fn generation_size(&self, generation: Generation) -> GenerationSize {
-        self.store.generations.0.get(&generation).copied().unwrap_or_default()
+        self.store.generations.sizes.get(&generation).copied().unwrap_or_default()
     }
 
     pub fn member(&self, generation: Generation, id: &MemberId) -> Option<&[u8]> {
@@ -44,24 +44,39 @@ impl Node {
         entries.filter(|value| !value.is_empty())
     }
 
-    /// Writes all of `members` or none, and points `key` to their generation, which is a new one for `None`. An empty
-    /// value removes a member. Call [`Node::make_room_for_members`] before reading what this depends on.
+    /// Iterates in order over the members of a sorted generation whose values are in `range`, which is not reversed.
+    pub fn sorted_members<'a>(
+        &'a self,
+        generation: Generation,
+        range: Range<Box<[u8]>>,
+    ) -> impl DoubleEndedIterator<Item = &'a [u8]> + use<'a> {
+        let entries = self.store.generations.index.range((generation, range.start)..(generation, range.end));
+        entries.map(|(_, value)| &**value)
+    }
+
+    pub fn new_generation(&mut self, tag: u8) -> Generation {
+        Generation((u64::from(tag) << 56 | self.rng.u64(..1 << 56)).to_be_bytes())
+    }
+
+    /// Writes all of `members` or none, and points `key` to their generation. An empty value removes a member. Call
+    /// [`Node::make_room_for_members`] before reading what this depends on.
     pub fn put_members(
         &mut self,
         now: Now,
         key: &[u8],
-        generation: Option<Generation>,
+        generation: Generation,
         members: &[(MemberId, Vec<u8>)],
         ttl: Option<Duration>,
     ) -> Result<(), WriteError> {
-        let generation = generation.unwrap_or_else(|| Generation(self.rng.u64(..).to_be_bytes()));
         let head = generation.head();
         let size = |key: &[u8]| self.store.find_value(key).map_or(0, |id| self.value_size_with_overhead(id));
         let mut growth = value_size_with_overhead(key, &head).saturating_sub(size(key));
         for (id, value) in members {
             let key = generation.member_key(id);
             check_key_and_value(&key, value)?;
-            growth += value_size_with_overhead(&key, value).saturating_sub(size(&key));
+            let replaced = self.member(generation, id).map_or(0, |value| generation.index_bytes(value));
+            let added = value_size_with_overhead(&key, value) + generation.index_bytes(value);
+            growth += added.saturating_sub(size(&key) + replaced);
         }
         self.check_value_capacity(None, growth)?;
         // The new version of the head tells watchers and caches that the collection has changed.
@@ -121,7 +136,7 @@ impl Node {
     }
 
     fn headless_generations(&self, is_eligible: impl Fn(&GenerationSize) -> bool) -> Vec<Generation> {
-        let all = self.store.generations.0.iter();
+        let all = self.store.generations.sizes.iter();
         all.filter(|(_, size)| size.heads == 0 && is_eligible(size))
             .map(|(generation, _)| *generation)
             .collect()

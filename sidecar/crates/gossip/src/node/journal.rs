@@ -1,30 +1,33 @@
-//! Writes and replays the journal of deletions, and determines whether a missing key was deleted or lost; see
+//! Writes and replays the journal, and determines whether a missing key was deleted or lost; see
 //! [`continuity`](super::continuity).
 
 use std::io::Read;
 
-use super::{Node, deletions::Deletion, status::Readiness};
+use super::{Node, change_log::Deletion, status::Readiness};
 use crate::{
     clock::Now,
-    snapshot::{JournalEntry, JournalWriter, SnapshotBlock, SnapshotEntry, SnapshotError, SnapshotReader},
+    snapshot::{
+        BlockBuilder, JournalEntry, JournalWriter, SnapshotBlock, SnapshotEntry, SnapshotError,
+        SnapshotMerge, SnapshotReader,
+    },
     store::{EntryId, TimeWindow},
     version::Version,
     wire::WireEntry,
 };
 
 impl Node {
-    /// Enables or disables recording deletions for [`Node::write_journal`].
+    /// Enables or disables recording changes for the journal.
     pub fn set_journaling(&mut self, enabled: bool) {
-        self.deletions.set_enabled(enabled);
+        self.change_log.set_enabled(enabled);
     }
 
     pub fn has_pending_deletions(&self) -> bool {
-        !self.deletions.is_empty()
+        self.change_log.has_deletions()
     }
 
     /// Discards pending deletions, because the next snapshot will cover them.
     pub fn clear_pending_deletions(&mut self) {
-        self.deletions.clear();
+        self.change_log.clear();
     }
 
     /// Starts a journal by appending its header to `output`.
@@ -34,7 +37,7 @@ impl Node {
 
     /// Appends the deletions since the last call to the journal.
     pub fn write_journal(&mut self, journal: &mut JournalWriter, output: &mut Vec<u8>) {
-        let deletions = self.deletions.take();
+        let deletions = self.change_log.take();
         let started_at = journal.started_at();
         let entries = deletions.iter().map(|deletion| {
             let Deletion {
@@ -59,6 +62,26 @@ impl Node {
         journal.append(entries, output);
     }
 
+    pub fn has_pending_values(&self) -> bool {
+        self.change_log.first_value().is_some()
+    }
+
+    /// Appends one block of the values that have changed since they were last journaled.
+    pub fn write_journal_values(&mut self, now: Now, journal: &mut JournalWriter, output: &mut Vec<u8>) {
+        let mut block = BlockBuilder::default();
+        while let Some(id) = self.change_log.first_value() {
+            // The slot may be vacant by now.
+            if self.store.find_value(self.store.entry(id).key) == Some(id) {
+                if !block.entries.push(self.wire_entry(now, id)) {
+                    break;
+                }
+                block.set_last_entry_flags(self.is_unacknowledged(id), true);
+            }
+            self.change_log.pop_value();
+        }
+        journal.append_values(now, &block, output);
+    }
+
     /// Replays a journal on a node that was restored from the preceding snapshot.
     pub fn apply_journal(&mut self, now: Now, input: impl Read) -> Result<(), SnapshotError> {
         let mut reader = SnapshotReader::open_journal(input)?;
@@ -66,6 +89,7 @@ impl Node {
             if let Some(header) = block.header(&self.settings.group)? {
                 self.clock.resume_after_restart(header.clock);
             }
+            self.merge_snapshot_entries(now, block.written_entries(now)?, &mut SnapshotMerge::default());
             let expired = self.apply_journaled_expiries(now, &block)?;
             for entry in block.entries(now)?.into_iter().chain(expired) {
                 let SnapshotEntry {

@@ -106,18 +106,22 @@ impl Node {
             self.history.record_change(key);
         }
         if version.is_tombstone() {
-            self.deletions.record_deletion(key, version, false);
+            self.change_log.record_deletion(key, version, false);
             current.into_iter().for_each(|id| self.record_removal(id));
         }
         if let Some(id) = current {
             if let Some(lease) = lease.filter(|lease| self.expiry.entry_outlives_lease(id, *lease)) {
-                self.deletions.record_earlier_expiry(key, version, self.is_local_only(id), lease);
+                self.change_log.record_earlier_expiry(key, version, self.is_local_only(id), lease);
             }
             self.expiry.clear(id);
         }
         self.caches.record_entry(key, version.is_tombstone(), lease.is_some());
         self.folding.record_value(value);
         let id = self.store.replace(current, key, version, value);
+        // Without peers, a deletion leaves no tombstone that would keep a replayed value out.
+        if !self.is_standalone() {
+            self.change_log.record_value(id);
+        }
         if lease.is_some() {
             self.expiry.set(id, lease);
         }

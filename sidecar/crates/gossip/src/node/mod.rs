@@ -9,12 +9,12 @@ mod acknowledgments;
 mod admission;
 mod cache;
 mod capacity;
+mod change_log;
 mod client;
 mod collection;
 mod connections;
 mod continuity;
 mod counters;
-mod deletions;
 mod error;
 mod eviction;
 mod expired;
@@ -42,6 +42,7 @@ mod rumors;
 mod settings;
 mod snapshots;
 mod standalone;
+mod startup;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -56,10 +57,10 @@ mod write_wait;
 use std::collections::{BTreeMap, VecDeque};
 
 use self::{
-    cache::Caches, connections::PeerConnection, continuity::DataRetention, deletions::DeletionLog,
+    cache::Caches, change_log::ChangeLog, connections::PeerConnection, continuity::DataRetention,
     expired::RecentlyExpired, expiry::ExpiryIndex, folding::Folding, generations::Orphans,
     handover::ShareIds, members::Membership, order::Order, push::PushQueue, replication::ReplicationTracker,
-    rest::Rest, round::RoundScheduler, standalone::PeerMode, status::StartupState, watch::Removals,
+    rest::Rest, round::RoundScheduler, standalone::PeerMode, startup::StartupState, watch::Removals,
     watermark::TombstoneCollector,
 };
 pub use self::{
@@ -68,9 +69,10 @@ pub use self::{
     local::{
         ChangeSet, KeyChange, KeyInfo, KeyPage, RevisionTooOld, VersionedValue, WriteCondition, WriteReceipt,
     },
-    order::{OrderError, RequestId},
+    order::{OrderError, RequestId, Subscriptions},
     output::{CloseReason, ConnectFailure, ConnectionId, NodeOutput},
     settings::{MAX_VALUE_LEN, NodeSettings},
+    startup::PodState,
     status::{Completeness, NodeCounters, NodeStatus, Readiness},
     watch::WatchToken,
     write_wait::{Replicas, WaitProgress, WriteWait},
@@ -91,7 +93,7 @@ pub struct Node {
     expiry: ExpiryIndex,
     recently_expired: RecentlyExpired,
     data_retention: DataRetention,
-    deletions: DeletionLog,
+    change_log: ChangeLog,
     caches: Caches,
     orphans: Orphans,
     removals: Removals,
@@ -135,7 +137,7 @@ impl Node {
             expiry: ExpiryIndex::default(),
             recently_expired: RecentlyExpired::new(settings.digest_key),
             data_retention: DataRetention::new(now),
-            deletions: DeletionLog::default(),
+            change_log: ChangeLog::default(),
             caches: Caches::default(),
             orphans: Orphans::default(),
             removals: Removals::default(),

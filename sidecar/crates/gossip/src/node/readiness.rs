@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use super::{
     Node,
-    connections::PeerConnection,
     output::{ConnectFailure, ConnectionId},
     status::{Completeness, NodeStatus, Readiness},
 };
@@ -54,6 +53,16 @@ impl Node {
             unreplicated_writes: self.unreplicated_write_count(),
             counters: self.counters.clone(),
         }
+    }
+
+    /// Returns the number of discovered members, excluding this node.
+    pub fn peer_count(&self) -> usize {
+        self.members.peer_count()
+    }
+
+    /// Returns whether the node has members, but is connected to none.
+    pub fn is_isolated(&self) -> bool {
+        self.peer_count() > 0 && self.connections.values().all(|connection| connection.peer_boot_id.is_none())
     }
 
     /// Returns the total size of the values that were ever removed or resized. It tells the driver when the
@@ -129,20 +138,6 @@ impl Node {
             self.startup.mark_synced();
         } else if let Some(member) = dialed.and_then(|address| self.members.get_mut(address)) {
             member.is_in_initial_sync = true;
-        }
-    }
-
-    pub(super) fn update_readiness(&mut self, now: Now) {
-        if !self.startup.is_synced() {
-            let synced =
-                |connection: &PeerConnection| connection.peer_info.is_some_and(|info| info.is_synced);
-            let has_synced_peer = self.connections.values().any(synced);
-            self.startup.update_readiness(
-                now.monotonic,
-                &self.members,
-                has_synced_peer,
-                self.timings.startup_timeout,
-            );
         }
     }
 }

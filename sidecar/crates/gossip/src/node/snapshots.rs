@@ -7,7 +7,7 @@ use crate::{
     clock::Now,
     counter,
     snapshot::{
-        BlockBuilder, ChunkReader, SkippedEntries, SnapshotBlock, SnapshotEntry, SnapshotError,
+        BlockBuilder, ChunkReader, SnapshotBlock, SnapshotEntry, SnapshotError, SnapshotMerge,
         SnapshotOutdated, SnapshotReader, SnapshotWriter,
     },
     store::EntryId,
@@ -133,6 +133,7 @@ impl Node {
             node.store.set_all_keys_local_only(true);
         }
         node.caches.has_changed_horizons = true;
+        node.startup.has_own_snapshot = true;
         Ok(node)
     }
 
@@ -173,15 +174,43 @@ impl Node {
         Ok(node)
     }
 
-    /// Merges one block of a snapshot into this node, and counts the entries that it rejects in `skipped`.
+    /// Merges one block of a snapshot into this node, and counts the entries that it rejects in `merge`.
     pub fn merge_snapshot_block(
         &mut self,
         now: Now,
         block: &SnapshotBlock,
-        skipped: &mut SkippedEntries,
+        merge: &mut SnapshotMerge,
     ) -> Result<(), SnapshotError> {
-        block.header(&self.settings.group)?;
-        for SnapshotEntry { wire_entry: item, is_unacknowledged, .. } in block.entries(now)? {
+        if let Some(header) = block.header(&self.settings.group)? {
+            self.clock.observe(now, header.clock);
+            merge.watermark = header.watermark;
+        }
+        self.merge_snapshot_entries(now, block.entries(now)?, merge);
+        self.merge_snapshot_entries(now, block.written_entries(now)?, merge);
+        for tombstone in self.apply_journaled_expiries(now, block)? {
+            self.merge(now, &tombstone.wire_entry);
+        }
+        Ok(())
+    }
+
+    /// Takes over the low watermark of a snapshot that has been merged whole into an empty node. Older snapshots then
+    /// bring back no key whose tombstone had been collected.
+    pub fn adopt_watermark_of(&mut self, merge: &SnapshotMerge) {
+        self.tombstone_collector.advance_watermark(self.tombstone_collector.watermark().max(merge.watermark));
+    }
+
+    /// Returns a digest of the entries, which is 0 if there are none. Nodes with equal digests have the same data.
+    pub fn digest(&self) -> u128 {
+        self.store.root_digest(self.tombstone_collector.watermark().window)
+    }
+
+    pub(super) fn merge_snapshot_entries(
+        &mut self,
+        now: Now,
+        entries: Vec<SnapshotEntry<'_>>,
+        merge: &mut SnapshotMerge,
+    ) {
+        for SnapshotEntry { wire_entry: item, is_unacknowledged, .. } in entries {
             let version = self.wire_entry_version(&item);
             // An older state of a counter can have increments that the newer one lacks.
             let is_joined = |value| counter::is_counter(value) && item.value.is_some_and(counter::is_counter);
@@ -190,18 +219,17 @@ impl Node {
                 continue;
             }
             match self.merge(now, &item) {
-                MergeOutcome::BelowWatermark => skipped.below_watermark += usize::from(item.value.is_some()),
-                MergeOutcome::StoreFull => skipped.store_full += 1,
+                MergeOutcome::BelowWatermark => merge.below_watermark += usize::from(item.value.is_some()),
+                MergeOutcome::StoreFull => merge.store_full += 1,
                 MergeOutcome::Applied | MergeOutcome::Joined | MergeOutcome::AlreadyKnown => {
-                    if let Some(id) = self.store.find(item.key).filter(|_| is_unacknowledged) {
+                    if is_unacknowledged
+                        && !merge.is_foreign
+                        && let Some(id) = self.store.find(item.key)
+                    {
                         self.store.mark_unacknowledged(id);
                     }
                 }
             }
         }
-        for tombstone in self.apply_journaled_expiries(now, block)? {
-            self.merge(now, &tombstone.wire_entry);
-        }
-        Ok(())
     }
 }

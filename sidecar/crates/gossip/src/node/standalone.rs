@@ -126,7 +126,7 @@ mod tests {
         node.set_standalone(at(0));
         let bytes = snapshot_bytes(&other, at(0));
         let mut reader = crate::SnapshotReader::open(&*bytes).unwrap();
-        let mut skipped = crate::SkippedEntries::default();
+        let mut skipped = crate::SnapshotMerge::default();
         while let Some(block) = reader.next_block().unwrap() {
             node.merge_snapshot_block(at(1), &block, &mut skipped).unwrap();
         }

@@ -2,14 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use super::{
-    capacity::Shortages,
-    members::{MemberState, Membership},
-    output::{CloseReason, ConnectFailure},
-};
-
-/// Factor by which the startup timeout is extended while a synced peer is connected.
-const INITIAL_SYNC_TIMEOUT_MULTIPLIER: u32 = 4;
+use super::{capacity::Shortages, output::CloseReason};
 
 /// Whether a node is ready to serve, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +16,7 @@ pub enum Readiness {
     /// The group is new: this node has completed an anti-entropy round with every member, and none of them
     /// had finished its initial sync.
     NewGroup,
-    /// The initial sync timed out with some members unresponsive. Keys may be missing until they respond.
+    /// The node has stopped waiting for members that do not respond. Keys may be missing until they respond.
     Unreachable,
 }
 
@@ -43,109 +36,6 @@ pub enum Completeness {
     /// The node's values are the best available, but a key that it lacks may exist on another member.
     Partial,
     Complete,
-}
-
-/// Tracks a node from its start until it has synced with the group.
-#[derive(Debug, Clone)]
-pub(super) struct StartupState {
-    started_at: Duration,
-    readiness: Readiness,
-    /// Whether this node has all data that the group had when the node joined. If so, new peers may use it
-    /// for their initial sync.
-    is_synced: bool,
-    pub(super) accepts_early_writes: bool,
-    /// Whether a synced peer has more data than this node can hold.
-    pub(super) is_too_small: bool,
-}
-
-impl StartupState {
-    pub(super) fn new(now: Duration) -> Self {
-        Self {
-            started_at: now,
-            readiness: Readiness::Syncing,
-            is_synced: false,
-            accepts_early_writes: false,
-            is_too_small: false,
-        }
-    }
-
-    pub(super) fn started_at(&self) -> Duration {
-        self.started_at
-    }
-
-    pub(super) fn readiness(&self) -> Readiness {
-        self.readiness
-    }
-
-    /// Returns whether the node is not ready to serve yet.
-    pub(super) fn is_pending(&self) -> bool {
-        !self.readiness.is_ready()
-    }
-
-    pub(super) fn is_synced(&self) -> bool {
-        self.is_synced
-    }
-
-    pub(super) fn completeness(&self, members: &Membership) -> Completeness {
-        let is_only_one_running = || {
-            members.addresses().is_some()
-                && members.failure_count(ConnectFailure::NotRunning) == members.peer_count()
-        };
-        if self.is_synced {
-            Completeness::Complete
-        } else if members.failure_count(ConnectFailure::Rejected) > 0 {
-            Completeness::Rejected
-        } else if !self.is_pending() || self.accepts_early_writes || is_only_one_running() {
-            Completeness::Partial
-        } else {
-            Completeness::Syncing
-        }
-    }
-
-    /// Records that the node has received the group's data from a peer.
-    pub(super) fn mark_synced(&mut self) {
-        self.is_synced = true;
-        self.readiness = Readiness::Synced;
-    }
-
-    /// Decides whether the node may serve even though its initial sync has not finished. `has_synced_peer` is
-    /// set if a connected peer has finished its own.
-    pub(super) fn update_readiness(
-        &mut self,
-        now: Duration,
-        members: &Membership,
-        has_synced_peer: bool,
-        timeout: Duration,
-    ) {
-        let is_unsynced =
-            |member: Option<&MemberState>| member.is_some_and(|member| member.is_in_initial_sync);
-        let has_member_list = members.addresses().is_some();
-        let may_be_running = members.iter().filter(|member| {
-            member.is_none_or(|member| member.last_failure != Some(ConnectFailure::NotRunning))
-        });
-        let (starting, silent): (Vec<_>, Vec<_>) = may_be_running.partition(|member| is_unsynced(*member));
-        let would_lose_data = self.is_too_small && (has_synced_peer || !silent.is_empty());
-        // Wait longer while a synced peer is connected, because a large store takes time to copy. Do not wait
-        // forever: the sync never completes if the group is full.
-        let factor = if has_synced_peer { INITIAL_SYNC_TIMEOUT_MULTIPLIER } else { 1 };
-        let readiness = if has_member_list && members.peer_count() == 0 {
-            Readiness::Alone
-        } else if has_member_list && members.iter().all(is_unsynced) {
-            Readiness::NewGroup
-        } else if now >= self.started_at + factor * timeout
-            && self.completeness(members) != Completeness::Rejected
-            && !would_lose_data
-        {
-            // A rejected or too small node stays unready, or a rollout would replace the members that have the data.
-            Readiness::Unreachable
-        } else {
-            return;
-        };
-        // Starting nodes form a new group if they outnumber the members that may be running with earlier data.
-        let is_new_group = has_member_list && !has_synced_peer && starting.len() >= silent.len();
-        self.is_synced = readiness != Readiness::Unreachable || is_new_group;
-        self.readiness = readiness;
-    }
 }
 
 #[derive(Debug, Clone, PartialEq)]

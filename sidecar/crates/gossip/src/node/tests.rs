@@ -105,7 +105,8 @@ fn ready_when_alone_or_after_startup_timeout() {
         if is_discovered {
             world.set_members(0, &members);
         }
-        for (seconds, readiness) in [(28, Readiness::Syncing), (4, Readiness::Unreachable)] {
+        let last = if is_discovered { Readiness::Unreachable } else { Readiness::Syncing };
+        for (seconds, readiness) in [(28, Readiness::Syncing), (4, last)] {
             world.run(seconds * SECOND);
             assert_eq!(world.hosts[0].node.as_ref().unwrap().readiness(), readiness);
         }

@@ -15,7 +15,7 @@ pub(crate) struct Timings {
     pub(crate) connection_rotation_interval: Duration,
     /// A connection is closed if the peer does not reply within this time.
     pub(crate) reply_timeout: Duration,
-    /// A node that finds no synced peer within this time starts serving its local data.
+    /// A node starts after this time if it has its own snapshot, or if no member that it lacks can have data.
     pub(crate) startup_timeout: Duration,
     /// How far the low watermark stays behind the clock. This leaves time for new pods to be discovered, and
     /// for in-flight messages from departed nodes to arrive.

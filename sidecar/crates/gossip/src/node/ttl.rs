@@ -82,10 +82,10 @@ impl Node {
             // tombstone as unacknowledged too, so that it is sure to reach them.
             let is_unacknowledged = self.is_unacknowledged(id);
             if self.remove_if_local_only(id) {
-                self.deletions.record_deletion(&key, tombstone, true);
+                self.change_log.record_deletion(&key, tombstone, true);
             } else if self.store.is_transient(id) && (!is_unacknowledged || self.members.peer_count() == 0) {
                 self.remove_without_tombstone(id);
-                self.deletions.record_deletion(&key, tombstone, true);
+                self.change_log.record_deletion(&key, tombstone, true);
                 self.recently_expired.insert(&key, tombstone);
             } else {
                 let id = self.store_entry(now, Some(id), &key, tombstone, &[], None);

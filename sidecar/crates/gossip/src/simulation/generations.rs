@@ -16,10 +16,11 @@ fn put_members(
     ttl: Option<Duration>,
 ) {
     let id = |number: u128| MemberId::try_from(&number.to_be_bytes()[4..]).unwrap();
-    let members: Vec<_> = numbers.map(|number| (id(number), vec![1; 100])).collect();
+    let members: Vec<_> = numbers.map(|number| (id(number), [&id(number)[..], &[1; 18]].concat())).collect();
     world.with_node(host, |node, now| {
         node.make_room_for_members(now, key, members.len(), 100 * members.len());
         let generation = node.get(key).and_then(|head| Generation::from_head(head.bytes));
+        let generation = generation.unwrap_or_else(|| node.new_generation(Generation::SORTED));
         node.put_members(now, key, generation, &members, ttl).unwrap();
     });
 }

@@ -113,7 +113,10 @@ fn first_nodes_start_without_the_others() {
     assert_eq!(node(&world, 0).completeness(), Completeness::Complete);
 
     isolate(&mut world, 2);
-    (0..2).for_each(|host| restart(&mut world, host));
+    for host in 0..2 {
+        restart(&mut world, host);
+        world.with_node(host, |node, _| node.limit_initial_sync(Some(30 * SECOND)));
+    }
     world.run(32 * SECOND);
     assert_eq!(node(&world, 0).completeness(), Completeness::Complete);
 }

@@ -13,6 +13,7 @@ mod order;
 mod propagation;
 mod rest;
 mod rollouts;
+mod startup;
 mod world;
 
 use self::faults::Workload;

@@ -110,6 +110,21 @@ fn late_follower_delays_others_no_longer_than_dead_one() {
 }
 
 #[test]
+fn each_new_primary_knows_all_subscriptions() {
+    let mut clients = Clients::new(start_group(1, 5));
+    for host in [3, 4] {
+        clients.world.with_node(host, |node, now| node.set_subscriber_count(now, b"topic", 2));
+    }
+    for host in 0..3 {
+        clients.call(host);
+        let subscriptions = node(&clients.world, clients.primary().unwrap()).subscriptions();
+        assert_eq!(subscriptions.flat_map(|topics| topics.values()).sum::<u64>(), 4);
+        clients.world.stop(host);
+        clients.world.run(SECOND);
+    }
+}
+
+#[test]
 fn late_primary_hands_over() {
     let mut clients = Clients::new(start_group(1, 4));
     clients.call(0);
@@ -287,6 +302,8 @@ struct Clients {
     /// A primary that freezes for this long between executing its next batch and sending it.
     freeze_in_batch: Option<Duration>,
     is_partitioned: bool,
+    /// The requests whose messages each host has received, and whether it may have missed some.
+    messages: BTreeMap<usize, (Vec<u8>, bool)>,
 }
 
 impl Clients {
@@ -304,6 +321,7 @@ impl Clients {
             exempt_host: None,
             freeze_in_batch: None,
             is_partitioned: false,
+            messages: BTreeMap::new(),
         }
     }
 
@@ -362,6 +380,7 @@ impl Clients {
         self.pending.retain(|(other, _), _| *other != host);
         self.run(downtime / 10);
         restart(&mut self.world, host);
+        self.messages.entry(host).or_default().1 = true;
         self.drained_host = None;
     }
 
@@ -419,6 +438,12 @@ impl Clients {
             {
                 self.record_result(host, id, result);
             }
+            if let Some(node) = self.world.hosts[host].node.as_mut() {
+                let ((messages, has_gap), received) =
+                    (node.take_messages(), self.messages.entry(host).or_default());
+                received.0.extend(messages.concat());
+                received.1 |= has_gap;
+            }
         }
         self.check_reads();
         self.world.run(STEP);
@@ -465,6 +490,7 @@ impl Clients {
     fn check(&mut self) {
         self.finish();
         self.world.run(20 * SECOND);
+        self.step();
         let all = list(node(&self.world, 0), LISTS[0]);
         assert!(self.replies.len() > 20 && self.replies.iter().all(|reply| all.starts_with(reply)));
         for number in 1..=self.last_number {
@@ -478,6 +504,12 @@ impl Clients {
                 );
             }
         }
+        for (host, (received, has_gap)) in &self.messages {
+            let received: Vec<_> =
+                received.chunks(2).filter(|number| all.chunks(2).any(|other| other == *number)).collect();
+            let expected = all.chunks(2).filter(|number| !has_gap || received.contains(number));
+            assert_eq!(received, Vec::from_iter(expected), "the messages of host {host}");
+        }
         assert!(running_nodes(&self.world).all(|(_, node)| LISTS.iter().all(|key| list(node, key) == all)));
     }
 }
@@ -487,6 +519,7 @@ fn append(node: &mut Node, now: Now, request: &[u8]) -> Vec<u8> {
     for (key, value) in [(LISTS[0], &*longer), (request, b""), (LISTS[1], &longer)] {
         node.put(now, key, value, Always).unwrap();
     }
+    node.publish(request.to_vec());
     longer
 }
 

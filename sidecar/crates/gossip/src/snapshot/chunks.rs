@@ -1,15 +1,15 @@
-//! Reads a snapshot while it is being written.
+//! Reads a snapshot that is produced in chunks.
 
 use std::io::{self, Cursor, Read};
 
 /// Reads the chunks that a function produces on demand. An empty chunk ends the input.
-pub(crate) struct ChunkReader<F> {
+pub struct ChunkReader<F> {
     chunk: Cursor<Vec<u8>>,
     next_chunk: F,
 }
 
 impl<F> ChunkReader<F> {
-    pub(crate) fn new(next_chunk: F) -> Self {
+    pub fn new(next_chunk: F) -> Self {
         Self { chunk: Cursor::default(), next_chunk }
     }
 }

@@ -1,9 +1,7 @@
-//! The deletion journal. Deletions since the last snapshot are written as they happen, so that a crash cannot
-//! resurrect a key.
+//! The journal of the changes since the last snapshot, in the format of a snapshot without an end block.
 //!
-//! A journal has the format of a snapshot without an end block. It holds no values, so writes since the last
-//! snapshot are lost unless a peer has them. If a write makes a key expire sooner, the journal records the
-//! new expiry time, so that the older value in the snapshot expires then too.
+//! Deletions are written as they happen, so that a crash cannot resurrect a key. Values follow later. If a write makes a
+//! key expire sooner, the journal records the new expiry time at once, so that an older value expires then too.
 
 use super::{
     kind,
@@ -31,9 +29,15 @@ impl JournalWriter {
         Self(journal)
     }
 
-    /// Returns when the journal was started. The remaining TTLs in the journal are measured from this time.
+    /// Returns the time from which the remaining TTLs of the next entries count.
     pub(crate) fn started_at(&self) -> Now {
         self.0.started_at
+    }
+
+    /// Appends values, whose remaining TTLs count from `now`.
+    pub(crate) fn append_values(&mut self, now: Now, block: &BlockBuilder, output: &mut Vec<u8>) {
+        self.0.started_at = now;
+        self.0.write_entry_block(kind::WRITES, block, output);
     }
 
     /// Appends entries to the journal: first the deletions, then the expiry times.

@@ -12,12 +12,13 @@ mod write;
 
 use siphasher::sip::SipHasher24;
 
-pub(crate) use self::{chunks::ChunkReader, journal::JournalEntry, read::SnapshotEntry, write::BlockBuilder};
 pub use self::{
+    chunks::ChunkReader,
     journal::JournalWriter,
-    read::{SkippedEntries, SnapshotBlock, SnapshotError, SnapshotReader},
+    read::{SnapshotBlock, SnapshotError, SnapshotMerge, SnapshotReader},
     write::{SnapshotOutdated, SnapshotWriter},
 };
+pub(crate) use self::{journal::JournalEntry, read::SnapshotEntry, write::BlockBuilder};
 use crate::wire::bytes::{ByteReader, DecodeError, EncodeExt};
 
 /// Includes a non-ASCII byte and a newline to detect text-mode transfers.
@@ -37,6 +38,8 @@ mod kind {
     /// A journal block with the new expiry times of keys. It has the same layout as `ENTRIES`, but holds no
     /// values.
     pub(super) const EXPIRY_TIMES: u8 = 3;
+    /// A journal block with written values, in the layout of `ENTRIES`.
+    pub(super) const WRITES: u8 = 4;
 }
 
 /// Per-entry flags of a block, stored as lists of entry indexes. Trailing empty lists may be omitted.

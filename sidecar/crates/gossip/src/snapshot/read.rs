@@ -92,13 +92,23 @@ impl<'a> SnapshotEntry<'a> {
     }
 }
 
-/// Counts of the snapshot entries that were skipped during a merge.
+/// The progress of merging one snapshot into a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct SkippedEntries {
+pub struct SnapshotMerge {
     /// Number of values that were skipped because they are at or below the low watermark. Such values were
     /// either deleted or never reached the group.
     pub below_watermark: usize,
+    /// Number of entries that did not fit.
     pub store_full: usize,
+    /// Whether another pod wrote the snapshot. Its unacknowledged writes then get no protection from the low watermark.
+    pub(crate) is_foreign: bool,
+    pub(crate) watermark: LowWatermark,
+}
+
+impl SnapshotMerge {
+    pub fn of_other_pod() -> Self {
+        Self { is_foreign: true, ..Self::default() }
+    }
 }
 
 /// Reads a snapshot block by block, so that a node can merge it between requests.
@@ -137,6 +147,10 @@ impl<R: Read> SnapshotReader<R> {
     /// Opens a journal written by [`Node::write_journal`](crate::Node::write_journal).
     pub fn open_journal(input: R) -> Result<Self, SnapshotError> {
         Ok(Self { is_journal: true, ..Self::open(input)? })
+    }
+
+    pub fn input_mut(&mut self) -> &mut R {
+        &mut self.input
     }
 
     /// Returns the next block, which holds about 64 KiB or one large entry. Returns `None` after a valid end
@@ -218,6 +232,11 @@ impl SnapshotBlock {
     /// value.
     pub(crate) fn expiry_entries(&self, now: Now) -> Result<Vec<SnapshotEntry<'_>>, SnapshotError> {
         self.decode_entries(kind::EXPIRY_TIMES, now)
+    }
+
+    /// Returns the values in a block of a journal.
+    pub(crate) fn written_entries(&self, now: Now) -> Result<Vec<SnapshotEntry<'_>>, SnapshotError> {
+        self.decode_entries(kind::WRITES, now)
     }
 
     fn decode_entries(&self, kind: u8, now: Now) -> Result<Vec<SnapshotEntry<'_>>, SnapshotError> {

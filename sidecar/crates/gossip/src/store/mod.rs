@@ -122,7 +122,7 @@ impl Store {
 
     /// Returns the total size of values, their keys and per-entry overhead.
     pub(crate) fn value_bytes(&self) -> usize {
-        self.value_bytes
+        self.value_bytes + self.generations.index_bytes
     }
 
     pub(crate) fn discarded_bytes(&self) -> u64 {

@@ -52,6 +52,11 @@ pub(crate) enum OrderMessage<'a> {
     },
     /// The sender cannot reach the primary, so the receiver should take its place.
     Stranded,
+    /// The number of the sender's subscribers to a topic.
+    Subscribers {
+        topic: &'a [u8],
+        count: u64,
+    },
 }
 
 /// A node's state, which is also its acknowledgment of effects.
@@ -89,6 +94,8 @@ pub(crate) struct EffectsPart<'a> {
     pub(crate) written_at_millis: u64,
     /// Encoded as in `Push`.
     pub(crate) entries: &'a [u8],
+    /// A published message, unless it is empty.
+    pub(crate) message: &'a [u8],
 }
 
 mod tag {
@@ -102,6 +109,7 @@ mod tag {
     pub(super) const FAILURE: u8 = 8;
     pub(super) const RESIGN: u8 = 9;
     pub(super) const STRANDED: u8 = 10;
+    pub(super) const SUBSCRIBERS: u8 = 11;
 }
 
 impl<'a> OrderMessage<'a> {
@@ -128,6 +136,7 @@ impl<'a> OrderMessage<'a> {
                 is_last: read_flag(reader)?,
                 written_at_millis: read_number(reader)?,
                 entries: read_bytes(reader)?,
+                message: read_bytes(reader)?,
             }),
             tag::FRAGMENT => Self::Fragment(read_bytes(reader)?),
             tag::REQUEST => Self::Request {
@@ -145,6 +154,7 @@ impl<'a> OrderMessage<'a> {
                 Self::Resign { is_to_successor: read_flag(reader)?, delay_millis: read_number(reader)? }
             }
             tag::STRANDED => Self::Stranded,
+            tag::SUBSCRIBERS => Self::Subscribers { count: read_number(reader)?, topic: read_bytes(reader)? },
             _ => return Ok(None),
         }))
     }
@@ -170,6 +180,7 @@ impl<'a> OrderMessage<'a> {
                 frame.push(tag::EFFECTS);
                 write_numbers(frame, [part.sequence, part.is_last.into(), part.written_at_millis]);
                 frame.put_bytes(part.entries);
+                frame.put_bytes(part.message);
             }
             Self::Fragment(bytes) => {
                 frame.push(tag::FRAGMENT);
@@ -188,6 +199,10 @@ impl<'a> OrderMessage<'a> {
                 write_numbers(frame, [tag::RESIGN.into(), is_to_successor.into(), delay_millis]);
             }
             Self::Stranded => frame.push(tag::STRANDED),
+            Self::Subscribers { topic, count } => {
+                write_numbers(frame, [tag::SUBSCRIBERS.into(), count]);
+                frame.put_bytes(topic);
+            }
         }
     }
 }

@@ -115,18 +115,19 @@ fn order_frames_round_trip_and_are_stable() {
     let position = Position { term, sequence: 3 };
     let report = Report { position, applied: Some(4), is_synced: true, ..Report::default() };
     let lead = Lead { base: Some(position), sent: 4, latest: 5, is_awaited: true };
-    let part = EffectsPart { sequence: 4, is_last: true, written_at_millis: 5, entries: &[0] };
-    let cases: [(_, &[u8]); 10] = [
+    let part = EffectsPart { sequence: 4, is_last: true, written_at_millis: 5, entries: &[0], message: b"m" };
+    let cases: [(_, &[u8]); 11] = [
         (OrderMessage::Ping { sent_at_millis: 4 }, &[1, 4]),
         (OrderMessage::Report(report), &[2, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 1, 4, 0, 1, 0, 0]),
         (OrderMessage::Lead(lead), &[3, 1, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 4, 5, 1]),
-        (OrderMessage::Effects(part), &[4, 4, 1, 5, 1, 0]),
+        (OrderMessage::Effects(part), &[4, 4, 1, 5, 1, 0, 1, b'm']),
         (OrderMessage::Fragment(&[9]), &[5, 1, 9]),
         (OrderMessage::Request { id: 4, waits_for_peers: true, bytes: &[9] }, &[6, 4, 1, 1, 9]),
         (OrderMessage::Reply { id: 4, sequence: 5, bytes: &[9] }, &[7, 4, 5, 1, 9]),
         (OrderMessage::Failure { id: 4, has_run: true }, &[8, 4, 1]),
         (OrderMessage::Resign { is_to_successor: true, delay_millis: 4 }, &[9, 1, 4]),
         (OrderMessage::Stranded, &[10]),
+        (OrderMessage::Subscribers { topic: &[9], count: 4 }, &[11, 4, 1, 9]),
     ];
     for (message, encoded) in cases {
         let bytes = encode::build_order_frame(CLOCK, term, &message);

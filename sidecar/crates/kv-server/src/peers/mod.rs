@@ -20,13 +20,14 @@ use std::{
     time::Duration,
 };
 
-use gossip::{CloseReason, ConnectFailure, ConnectionId, NodeOutput};
+use gossip::{CloseReason, ConnectFailure, ConnectionId, NodeOutput, PodState};
 use sidecar_base::problem::Problem;
-use sidecar_core::discovery::BackendSetReceiver;
+use sidecar_core::{balance::Endpoint, discovery::BackendSetReceiver};
 use sidecar_net::{Socket, WorkerQueue, limits::LogThrottle, tls::ClientAuthRegistry};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinSet, spawn_local, yield_now},
+    time::Instant,
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -89,17 +90,18 @@ impl PeerManager {
     }
 
     /// Drives the node's timers, and disconnects peers that are no longer trusted. Never returns. `after_tick` runs
-    /// at least once per gossip round.
-    pub(super) async fn run(self: Rc<Self>, mut after_tick: impl FnMut()) {
+    /// at least once per gossip round, and by the time that it returns.
+    pub(super) async fn run(self: Rc<Self>, mut after_tick: impl FnMut() -> Option<Instant>) {
         let peers = Rc::clone(&self);
         let enforcing = Rc::clone(&self.authorized_connections)
             .enforce(move || peers.network.borrow().as_ref()?.trust().client_policy());
         let _enforcing = AbortOnDropHandle::new(spawn_local(enforcing));
+        let mut deadline = None;
         loop {
-            self.local_store.wait_for_tick().await;
+            self.local_store.wait_for_tick(deadline).await;
             self.local_store.node().tick(self.local_store.now());
             self.process_outputs();
-            after_tick();
+            deadline = after_tick();
             // The node works in small steps; let other tasks run between them.
             if self.local_store.node().next_tick() <= self.local_store.now().monotonic {
                 yield_now().await;
@@ -118,13 +120,20 @@ impl PeerManager {
         self.last_rejection.set(None);
     }
 
-    /// Records why no peer is connected, if the published status says so.
+    /// Records why no peer is connected, or why the store cannot get its data.
     pub(super) fn diagnose_isolation(&self) {
         let stats = &self.local_store.stats;
-        if stats.status().peers.is_isolated() {
-            let cause = self.isolation_cause();
+        let awaited = self.local_store.node().awaited_members();
+        if self.local_store.node().is_isolated() || !awaited.is_empty() {
+            let cause = self.isolation_cause().map(|cause| match cause {
+                Isolation::NotRunning | Isolation::Unreachable if !awaited.is_empty() => {
+                    Isolation::Awaiting(awaited)
+                }
+                cause => cause,
+            });
             stats.problems.lock().update_isolation(cause);
         } else {
+            stats.problems.lock().update_isolation(None);
             self.last_rejection.set(None);
         }
     }
@@ -160,6 +169,7 @@ impl PeerManager {
         loop {
             let set = Arc::clone(&backends.borrow_and_update());
             if set.synced {
+                self.local_store.node().set_pod_states(set.endpoints.iter().filter_map(pod_state).collect());
                 let addresses = set.endpoints.iter().filter_map(|endpoint| endpoint.address.ip());
                 self.set_members(addresses.collect(), is_partial_membership);
             }
@@ -332,4 +342,9 @@ impl PeerManager {
             }
         }
     }
+}
+
+fn pod_state(endpoint: &Endpoint) -> Option<(SocketAddr, PodState)> {
+    let ready = endpoint.is_pod_ready.then_some(PodState::Ready);
+    endpoint.address.ip().zip(endpoint.is_pod_terminating.then_some(PodState::Terminating).or(ready))
 }

@@ -110,7 +110,7 @@ impl TestCluster {
             }
         };
         self.hosts.borrow_mut().insert(address, Rc::clone(&peers));
-        spawn_local(Rc::clone(&peers).run(|| ()));
+        spawn_local(Rc::clone(&peers).run(|| None));
         TestStore { local, peers, address }
     }
 }

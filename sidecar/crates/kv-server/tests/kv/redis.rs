@@ -46,7 +46,7 @@ async fn reserved_keys_are_protected() {
 
 #[tokio::test]
 async fn unsupported_command_explains_and_aborts_transaction() {
-    for command in ["FCALL a 0", "LPUSH a 1", "XADD a * b 1", "SUBSCRIBE a"] {
+    for command in ["FCALL a 0", "LPUSH a 1", "XADD a * b 1", "PFADD a b"] {
         let (_store, client) = start(TestStore::with_config).await;
         let replies = run(client, &["MULTI", "SET a 1", command, "EXEC", "DBSIZE"]).await;
         assert!(
@@ -59,11 +59,11 @@ async fn unsupported_command_explains_and_aborts_transaction() {
 #[tokio::test]
 async fn status_names_refused_commands_but_no_probe_or_other_input() {
     let (store, client) = start(TestStore::with_config).await;
-    let replies = run(client, &["SADD a b", "hunter2", "CONFIG GET save"]).await;
+    let replies = run(client, &["LPUSH a b", "hunter2", "CONFIG GET save"]).await;
     assert_eq!((replies.matches("-NOPERM").count(), replies.matches("-ERR").count()), (2, 1), "{replies}");
     let status = store.request("GET /status", "", "").await.body;
     assert!(
-        status.contains("StoreCommandRefused") && status.contains("(an unknown command, sadd)"),
+        status.contains("StoreCommandRefused") && status.contains("(an unknown command, lpush)"),
         "{status}"
     );
 }

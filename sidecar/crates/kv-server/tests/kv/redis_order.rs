@@ -50,7 +50,7 @@ pub(crate) async fn race(commands: &[String]) -> String {
     format!("{one} {other} ")
 }
 
-async fn call(client: &mut RawClient, command: &str, reply: &str) {
+pub(crate) async fn call(client: &mut RawClient, command: &str, reply: &str) {
     client.send(&encode(command)).await;
     client.expect_text(&format!("{reply}\r\n")).await;
 }

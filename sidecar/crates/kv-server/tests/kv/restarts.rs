@@ -2,10 +2,15 @@
 
 use std::{
     fs,
+    path::Path,
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use crate::support::{StoreResponse, TestStore};
+use sidecar_core::state::StateDir;
+use sidecar_kv_server::{KvMetrics, KvService};
+
+use crate::support::{StoreResponse, TestStore, free_port, with_step_timeout};
 
 /// Returns the timestamp in a write's ETag: 48 bits of milliseconds followed by a 16-bit counter.
 fn write_timestamp(response: &StoreResponse) -> u64 {
@@ -37,4 +42,60 @@ async fn timestamps_increase_across_restarts() {
         let bound: u64 = fs::read_to_string(&clock_file).unwrap().parse().unwrap();
         assert!(bound << 16 > last, "the persisted clock should be ahead of the last write");
     }
+}
+
+/// Starts the only store of a policy, with a state directory and a volume in `pod`.
+fn start_in_pod(pod: &Path) -> TestStore {
+    fs::create_dir_all(pod.join("volume")).unwrap();
+    let state = Arc::new(StateDir::new(Some(pod.join("state"))));
+    let service =
+        KvService::new(KvMetrics::default()).with_state_dir(&state).with_pod_volume(Some(pod.join("volume")));
+    let peers = format!(
+        "peers: {{port: {}, address: 127.0.0.1, plainText: true, backends: [{{dns: {{host: a, port: 1}}}}]}}, ",
+        free_port()
+    );
+    TestStore::from_service(service, free_port(), &peers, &[])
+}
+
+/// Returns the files that a kill would leave at this moment.
+fn copy_pod(pod: &Path, folders: &[&str]) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    for folder in folders {
+        fs::create_dir(copy.path().join(folder)).unwrap();
+        for file in fs::read_dir(pod.join(folder)).unwrap().flatten() {
+            drop(fs::copy(file.path(), copy.path().join(folder).join(file.file_name())));
+        }
+    }
+    copy
+}
+
+#[tokio::test]
+async fn killed_sidecar_keeps_its_store_in_encrypted_files() {
+    let pod = tempfile::tempdir().unwrap();
+    let store = start_in_pod(pod.path());
+    store.service.wait_until_ready().await;
+    for line in ["PUT /map?k=kept&ttl=1h", "PUT /map?k=deleted", "DELETE /map?k=deleted", "PUT /map?k=last"] {
+        store.request(line, "", if line.starts_with("PUT") { "password" } else { "" }).await;
+    }
+    let restart = async |folders| {
+        let copy = copy_pod(pod.path(), folders);
+        let restarted = start_in_pod(copy.path());
+        restarted.service.wait_until_ready().await;
+        restarted.request("GET /keys", "", "").await.json()["keys"].as_array().unwrap().clone()
+    };
+    let keys = with_step_timeout("the journal", async {
+        loop {
+            let keys = restart(&["state", "volume"][..]).await;
+            if keys.last().is_some_and(|last| last["key"] == "last") {
+                return keys;
+            }
+        }
+    })
+    .await;
+    assert!(keys.len() == 2 && keys[0]["ttl"].as_u64() > Some(3000), "{keys:?}");
+    for file in fs::read_dir(pod.path().join("volume")).unwrap().flatten() {
+        let bytes = fs::read(file.path()).unwrap_or_default();
+        assert!(!bytes.escape_ascii().to_string().contains("password"), "{file:?}");
+    }
+    assert!(restart(&["volume"]).await.is_empty(), "the key is lost with the node's memory");
 }

@@ -27,9 +27,11 @@ use crate::credentials::{
 pub(super) fn store_client(settings: &Cache, keys: &StoreSecrets) -> Client {
     let region = Region::new(settings.settings.region.clone());
     let timeouts = TimeoutConfig::builder().connect_timeout(settings.settings.timeout.as_std()).build();
-    let config = Config::builder()
-        .endpoint_url(settings.settings.endpoint.as_ref().map_or("", HttpUrl::as_str))
-        .force_path_style(settings.settings.addressing == AddressingStyle::Path)
+    let endpoint = settings.settings.endpoint.as_ref().map(HttpUrl::as_str);
+    let mut config = Config::builder();
+    config.set_endpoint_url(endpoint.map(str::to_owned));
+    let config = config
+        .force_path_style(endpoint.is_some() && settings.settings.addressing == AddressingStyle::Path)
         .credentials_provider(credentials_provider(keys, &region))
         .region(region)
         .http_client(http::proxy_aware_client(TrustRoots::BundleOrSystem(keys.ca_bundle.clone())))

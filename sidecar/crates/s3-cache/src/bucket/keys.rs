@@ -23,7 +23,7 @@ pub(super) struct StoreSecrets {
     pub(super) credentials: Option<InlineCacheKeys>,
     /// Validated CA certificates in PEM format.
     pub(super) ca_bundle: Option<Vec<u8>>,
-    encryption_secret: Vec<u8>,
+    pub(super) encryption_secret: Vec<u8>,
 }
 
 impl StoreSecrets {

@@ -21,6 +21,7 @@ mod janitor;
 mod keys;
 mod listing;
 mod object;
+mod object_client;
 mod origin_id;
 mod read;
 mod shared_body;
@@ -56,6 +57,7 @@ pub use self::{
     index::MAX_RESPONSE_HEADERS_BYTES,
     keys::{derive_encryption_key, is_valid_encryption_key},
     object::CachedObject,
+    object_client::ObjectClient,
     origin_id::OriginId,
     read::CacheRead,
 };

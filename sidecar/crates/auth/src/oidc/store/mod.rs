@@ -19,6 +19,7 @@ use tokio::{
 };
 
 pub(super) use self::client::StoreUnavailable;
+pub use self::servers::connect_to_redis;
 use self::{client::RedisClient, servers::Servers};
 use super::{
     OidcClient, SessionLookup, SessionUser,

@@ -17,7 +17,11 @@ use redis::{
     },
 };
 use sidecar_base::{problem::Problem, watched_file};
-use sidecar_net::{Keepalive, dns::DnsResolver, tls::system_ca_bundle};
+use sidecar_net::{
+    Keepalive,
+    dns::{DnsResolver, SystemDns},
+    tls::system_ca_bundle,
+};
 use tokio::time::sleep;
 use url::Url;
 
@@ -62,6 +66,21 @@ pub(super) struct MasterWatch {
 /// Adapts the sidecar's resolver, because a static binary has no `getaddrinfo`.
 #[derive(Clone)]
 struct Resolver(Arc<dyn DnsResolver>);
+
+/// Connects to one server for a command that copies its data, whose replies may be large.
+pub async fn connect_to_redis(url: &str) -> RedisResult<MultiplexedConnection> {
+    let client = if url.starts_with("rediss:") {
+        let root_cert = Some(system_ca_bundle().into());
+        Client::build_with_tls(url, TlsCertificates { client_tls: None, root_cert })?
+    } else {
+        Client::open(url)?
+    };
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(5 * SERVER_TIMEOUT))
+        .set_response_timeout(Some(15 * SERVER_TIMEOUT))
+        .set_dns_resolver(Resolver(Arc::new(SystemDns::default())));
+    client.get_multiplexed_async_connection_with_config(&config).await
+}
 
 impl Servers {
     pub(super) fn new(settings: &RedisSessions, dns: Arc<dyn DnsResolver>) -> Result<Self, Problem> {

@@ -44,7 +44,10 @@ pub fn extract_endpoints(
         };
         let zones = endpoint.hints.iter().flat_map(|hints| hints.for_zones.iter().flatten());
         let nodes = endpoint.hints.iter().flat_map(|hints| hints.for_nodes.iter().flatten());
+        let conditions = endpoint.conditions.as_ref();
         let backend = Endpoint {
+            is_pod_ready: conditions.and_then(|conditions| conditions.serving) == Some(true),
+            is_pod_terminating: conditions.and_then(|conditions| conditions.terminating) == Some(true),
             zone_proximity: proximity(zone, endpoint.zone.as_deref()),
             zone_name: endpoint.zone.as_deref().map(Arc::from),
             zone_hint: proximity(zone, zones.map(|zone| zone.name.as_str())),
@@ -55,7 +58,7 @@ pub fn extract_endpoints(
         };
         // An endpoint without a node name does not count as local.
         let is_on_other_node = node.is_some() && endpoint.node_name.as_deref() != node;
-        match readiness(endpoint.conditions.as_ref()) {
+        match readiness(conditions) {
             EndpointReadiness::Ready | EndpointReadiness::Draining
                 if service.node_local && is_on_other_node =>
             {

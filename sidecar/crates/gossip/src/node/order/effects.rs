@@ -42,10 +42,27 @@ pub(super) struct Undo {
     replaced: Option<(Version, Box<[u8]>, Option<Lease>)>,
 }
 
-/// The entries of a batch, split into parts that fit into a frame.
+/// The entries of a batch and then its messages, split into parts that fit into a frame.
 pub(super) struct EncodedEffects {
-    pub(super) parts: Vec<Vec<u8>>,
+    pub(super) parts: Vec<Part>,
     pub(super) writes: Vec<(EntryId, Timestamp)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) entries: Vec<u8>,
+    /// Empty if there is none.
+    pub(super) message: Vec<u8>,
+}
+
+impl Part {
+    pub(super) fn without_entries(message: Vec<u8>) -> Self {
+        Self { entries: vec![0], message }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.entries.len() + self.message.len()
+    }
 }
 
 impl Effects {
@@ -117,13 +134,14 @@ impl Node {
     pub(super) fn take_effects(&mut self, now: Now, keep_alive: &dyn Fn()) -> EncodedEffects {
         let mut writes = std::mem::take(&mut self.order.effects.writes);
         writes.retain(|write| self.store.entry(write.id).version == write.version);
+        let messages = std::mem::take(&mut self.order.messages.published);
         let parts = self.batch_entries(now, &writes).map(|batch| {
             keep_alive();
-            let mut bytes = Vec::new();
-            batch.write_with_ttls(&mut bytes);
-            bytes
+            let mut entries = Vec::new();
+            batch.write_with_ttls(&mut entries);
+            Part { entries, message: Vec::new() }
         });
-        let parts = parts.collect();
+        let parts = parts.chain(messages.into_iter().map(Part::without_entries)).collect();
         EncodedEffects { parts, writes: writes.iter().map(|write| (write.id, write.requested_at)).collect() }
     }
 

@@ -126,6 +126,7 @@ impl Node {
     }
 
     fn enter_term(&mut self, term: Term) {
+        self.connections.values_mut().for_each(|connection| connection.subscriptions.clear());
         let order = &mut self.order;
         order.term = term;
         order.required = Position { term, sequence: 0 };

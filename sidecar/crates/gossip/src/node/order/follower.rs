@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::PATIENCE;
+use super::{PATIENCE, effects::Part};
 use crate::{
     clock::{Now, Timestamp},
     node::{Node, merge::MergeOutcome, output::ConnectionId},
@@ -27,7 +27,7 @@ struct EffectsStream {
     received: u64,
     applied: u64,
     /// The parts of an incomplete batch.
-    staged: Vec<Vec<u8>>,
+    staged: Vec<Part>,
     /// Set if effects before `applied` are missing.
     catch_up: Option<CatchUp>,
     /// The lowest difference between the local clock and the primary's on arrival, and when that was.
@@ -96,6 +96,7 @@ impl Node {
                 self.order.position = Position { term, sequence: 0 };
             }
             let has_gap = self.order.position != Position { term, sequence: lead.sent };
+            self.order.messages.has_gap |= has_gap && following.stream.is_none();
             following.stream.get_or_insert_with(|| EffectsStream {
                 received: lead.sent,
                 applied: lead.sent,
@@ -128,18 +129,21 @@ impl Node {
     fn receive_effects(&mut self, now: Now, stream: &mut EffectsStream, part: EffectsPart<'_>) {
         let position = Position { term: self.order.term, sequence: part.sequence };
         let mut is_complete = part.sequence == stream.received + 1;
+        self.order.messages.has_gap |= !is_complete;
         stream.received = part.sequence;
-        let staged_bytes: usize = stream.staged.iter().map(Vec::len).sum();
+        let staged_bytes: usize = stream.staged.iter().map(Part::size).sum();
         if part.is_last || staged_bytes >= MAX_STAGED_BYTES {
             let lateness = stream.lateness(now, part.written_at_millis);
             let staged = std::mem::take(&mut stream.staged);
-            for entries in staged.iter().map(Vec::as_slice).chain([part.entries]) {
+            let staged = staged.iter().map(|part| (&part.entries[..], &part.message[..]));
+            for (entries, message) in staged.chain([(part.entries, part.message)]) {
                 is_complete &= self.apply_effects(now, entries, lateness);
+                self.order.messages.arrived.extend((!message.is_empty()).then(|| message.to_vec()));
             }
             stream.applied = part.sequence;
             self.order.required = self.order.required.max(position);
         } else {
-            stream.staged.push(part.entries.to_vec());
+            stream.staged.push(Part { entries: part.entries.to_vec(), message: part.message.to_vec() });
         }
         if !is_complete {
             stream.catch_up = Some(CatchUp::new(self, now));

@@ -7,14 +7,21 @@
 mod effects;
 mod election;
 mod follower;
+mod messages;
 mod outbox;
 mod primary;
 mod replica;
 
 use std::{net::SocketAddr, time::Duration};
 
-pub use self::outbox::{OrderError, RequestId};
-use self::{effects::Effects, election::Survey, follower::Following, outbox::Outbox, primary::Primary};
+use self::{
+    effects::Effects, election::Survey, follower::Following, messages::Messages, outbox::Outbox,
+    primary::Primary,
+};
+pub use self::{
+    messages::Subscriptions,
+    outbox::{OrderError, RequestId},
+};
 use super::{
     Node,
     output::{CloseReason, ConnectionId},
@@ -66,6 +73,7 @@ pub(super) struct Order {
     needed_until: Duration,
 
     outbox: Outbox,
+    messages: Messages,
     pub(super) effects: Effects,
 
     /// The clock of all timeouts, which leaves out long pauses.
@@ -160,6 +168,7 @@ impl Node {
             }
             OrderMessage::Lead(lead) => self.handle_lead(now, id, lead),
             OrderMessage::Effects(part) => self.handle_effects(now, id, part),
+            OrderMessage::Subscribers { topic, count } => self.handle_subscribers(id, topic, count),
             OrderMessage::Stranded => self.handle_stranded(now, id),
         }
     }
@@ -181,7 +190,11 @@ impl Node {
     /// Returns whether closing a connection would fail requests or make a node catch up.
     pub(super) fn carries_order(&self, id: ConnectionId) -> bool {
         self.order.following.as_ref().is_some_and(|following| following.connection == id)
-            || self.order.primary.as_ref().is_some_and(|primary| primary.streams_on(id))
+            || self
+                .order
+                .primary
+                .as_ref()
+                .is_some_and(|primary| primary.connections().any(|other| other == id))
     }
 
     /// Returns whether this node is the primary, the address of the one that it follows, and those that it skips.
@@ -214,6 +227,7 @@ impl Node {
     }
 
     fn send_report(&mut self, now: Now, id: ConnectionId, ping_sent_at_millis: Option<u64>) {
+        self.announce_subscriptions(now, id);
         let report = Report {
             position: self.order.position,
             applied: self.order.following.as_ref().and_then(Following::applied),

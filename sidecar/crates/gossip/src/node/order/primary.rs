@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     MAX_MESSAGE_BYTES, PATIENCE,
-    effects::{EncodedEffects, Undo, time_to_apply},
+    effects::{EncodedEffects, Part, Undo, time_to_apply},
     follower::CatchUp,
     outbox::{Request, RequestId},
     replica::{MAX_EXTRA_DELAY, Replica},
@@ -79,7 +79,7 @@ struct Batch {
 
 #[derive(Debug)]
 struct LoggedPart {
-    entries: Vec<u8>,
+    part: Part,
     is_last: bool,
     written_at: Duration,
 }
@@ -288,8 +288,8 @@ impl Primary {
         self.add_followers(node, now);
     }
 
-    pub(super) fn streams_on(&self, id: ConnectionId) -> bool {
-        self.followers.values().any(|follower| follower.connection == id)
+    pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
+        self.followers.values().map(|follower| follower.connection)
     }
 
     pub(super) fn skipped_followers(&self) -> impl Iterator<Item = u64> {
@@ -374,14 +374,14 @@ impl Primary {
     }
 
     /// Appends the parts of a batch to the log, or an empty part if it has none.
-    fn append(&mut self, node: &mut Node, now: Now, mut parts: Vec<Vec<u8>>) {
+    fn append(&mut self, node: &mut Node, now: Now, mut parts: Vec<Part>) {
         if parts.is_empty() {
-            parts.push(vec![0]);
+            parts.push(Part::without_entries(Vec::new()));
         }
-        let bytes = parts.iter().map(Vec::len).sum();
+        let bytes = parts.iter().map(Part::size).sum();
         let count = parts.len();
-        self.log.extend(parts.into_iter().enumerate().map(|(index, entries)| LoggedPart {
-            entries,
+        self.log.extend(parts.into_iter().enumerate().map(|(index, part)| LoggedPart {
+            part,
             is_last: index + 1 == count,
             written_at: now.monotonic,
         }));
@@ -405,21 +405,22 @@ impl Primary {
                 && let Some(logged) = self.log.get(follower.sent.saturating_sub(before_log) as usize)
             {
                 follower.sent = follower.sent.max(before_log) + 1;
-                let LoggedPart { ref entries, is_last, written_at } = *logged;
+                let LoggedPart { part: Part { ref entries, ref message }, is_last, written_at } = *logged;
                 if follower.is_legacy {
                     let push_id = FIRST_LEGACY_PUSH_ID + follower.sent;
                     let frame = encode::build_encoded_push_frame(node.clock.read(now), push_id, entries);
                     node.send(id, frame);
                 } else {
                     let written_at_millis = written_at.as_millis() as u64;
-                    let part = EffectsPart { sequence: follower.sent, is_last, written_at_millis, entries };
+                    let part =
+                        EffectsPart { sequence: follower.sent, is_last, written_at_millis, entries, message };
                     node.send_order(now, id, OrderMessage::Effects(part));
                 }
             }
         }
         let sent_to_all = self.awaited().map(|follower| follower.sent).min().unwrap_or(self.sequence);
         let sent = self.log.drain(..sent_to_all.saturating_sub(before_log) as usize);
-        self.backlog_bytes -= sent.map(|part| part.entries.len()).sum::<usize>();
+        self.backlog_bytes -= sent.map(|logged| logged.part.size()).sum::<usize>();
     }
 
     fn send_lead(&self, node: &mut Node, now: Now, peer: u64) {
@@ -469,6 +470,7 @@ impl Primary {
         if let Some(((_, position), peer, id)) = ahead {
             self.source.take_if(|(source, _)| *source != peer);
             let (_, catch_up) = self.source.get_or_insert_with(|| (peer, CatchUp::new(node, now)));
+            node.order.messages.has_gap = true;
             if catch_up.advance(node, now, id) {
                 node.order.position = position;
             } else if node.order.awake < self.takeover_deadline {

@@ -1,10 +1,20 @@
 //! The context of a command: the store, and the state of its client.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
 
 use gossip::{Node, Now, WatchToken, WriteCondition, WriteError, parse_integer};
 
-use super::{error::Error, hash::is_hash, reply::Replies, state::ServerState};
+use super::{
+    collection::{Editor, Kind},
+    error::Error,
+    reply::Replies,
+    state::ServerState,
+    subscribers::Mailbox,
+};
 use crate::metrics::StoreStats;
 
 pub(super) type Arguments<'a> = &'a [&'a [u8]];
@@ -18,9 +28,16 @@ pub(super) struct Client {
     pub(super) has_quit: bool,
     /// The stored keys whose change cancels the next transaction.
     pub(super) watches: BTreeMap<Box<[u8]>, WatchToken>,
+    pub(super) topics: BTreeSet<Box<[u8]>>,
+    pub(super) mailbox: Option<Rc<Mailbox>>,
 }
 
 impl Client {
+    /// Returns whether the client is a subscriber that could not tell the replies of other commands from messages.
+    pub(super) fn only_listens(&self, replies: &Replies) -> bool {
+        !self.topics.is_empty() && !replies.is_resp3
+    }
+
     pub(super) fn watched_bytes(&self) -> usize {
         self.watches.keys().map(|key| key.len() + 2 * size_of::<WatchToken>()).sum()
     }
@@ -41,8 +58,12 @@ impl Call<'_> {
         self.node.get(key).is_some()
     }
 
-    pub(super) fn holds_hash(&self, key: &[u8]) -> bool {
-        self.node.get(key).is_some_and(|value| is_hash(value.bytes))
+    pub(super) fn holds_collection(&self, key: &[u8]) -> bool {
+        self.node.get(key).is_some_and(|value| Kind::of(value.bytes).is_some())
+    }
+
+    pub(super) fn edit<'a>(&'a mut self, kind: Kind, key: &'a [u8]) -> Editor<'a> {
+        Editor { node: self.node, now: self.now, kind, key }
     }
 
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], ttl: Option<Duration>) -> Outcome {

@@ -9,11 +9,18 @@ use gossip::{
 
 use super::{
     call::{Arguments, Call, Outcome},
+    collection::Kind::{Hash, Set, SortedSet},
     error::Error,
     expiry::{self, TimeFormat, expire},
-    handshake, hashes, info, keys, scripts,
+    handshake, hashes, info, keys, pubsub, scripts,
+    sets::{
+        self,
+        Combination::{Difference, Intersection, Union},
+    },
+    sorted_sets::{self, By, count, range, remove_range},
     state::ServerState,
     strings::{self, set},
+    subscribers::Topic,
     unsupported,
 };
 use crate::metrics::{
@@ -37,6 +44,7 @@ pub(super) struct Command {
 enum Keys {
     None,
     First,
+    FirstTwo,
     Each,
     Pairs,
 }
@@ -94,15 +102,24 @@ static COMMANDS: &[Command] = &[
     data("hgetall", 1..=1, Keys::First, Get, hashes::get_all),
     data("hkeys", 1..=1, Keys::First, Get, hashes::list::<0>),
     data("hvals", 1..=1, Keys::First, Get, hashes::list::<1>),
-    data("hlen", 1..=1, Keys::First, Get, hashes::count),
-    data("hexists", 2..=2, Keys::First, Get, hashes::exists),
+    data("hlen", 1..=1, Keys::First, Get, |call, args| keys::count_fields(call, args, Hash)),
+    data("hexists", 2..=2, Keys::First, Get, |call, args| keys::has_field(call, args, Hash)),
     data("hset", 3..=MANY, Keys::First, Put, hashes::set),
     data("hmset", 3..=MANY, Keys::First, Put, hashes::set_many),
     data("hsetnx", 3..=3, Keys::First, Put, hashes::set_if_absent),
     data("hincrby", 3..=3, Keys::First, Put, hashes::increment),
     data("hincrbyfloat", 3..=3, Keys::First, Put, hashes::increment_by_float),
-    data("hscan", 2..=MANY, Keys::First, Get, hashes::scan),
-    data("hdel", 2..=MANY, Keys::First, Delete, hashes::delete),
+    data("hscan", 2..=MANY, Keys::First, Get, |call, args| keys::scan_fields(call, args, Hash)),
+    data("hdel", 2..=MANY, Keys::First, Delete, |call, args| keys::remove_fields(call, args, Hash)),
+    data("sadd", 2..=MANY, Keys::First, Put, sets::add),
+    data("srem", 2..=MANY, Keys::First, Delete, |call, args| keys::remove_fields(call, args, Set)),
+    data("smembers", 1..=1, Keys::First, Get, |call, args| sets::list(call, args, Union)),
+    data("sismember", 2..=2, Keys::First, Get, |call, args| keys::has_field(call, args, Set)),
+    data("scard", 1..=1, Keys::First, Get, |call, args| keys::count_fields(call, args, Set)),
+    data("zadd", 3..=MANY, Keys::First, Put, sorted_sets::add),
+    data("zrem", 2..=MANY, Keys::First, Delete, |call, args| keys::remove_fields(call, args, SortedSet)),
+    data("zcard", 1..=1, Keys::First, Get, |call, args| keys::count_fields(call, args, SortedSet)),
+    data("zscore", 2..=2, Keys::First, Get, sorted_sets::get),
     data("eval", 2..=MANY, Keys::None, Put, |call, args| scripts::eval(call, args, run_for_script)),
     data("evalsha", 2..=MANY, Keys::None, Put, |call, args| {
         scripts::eval_by_digest(call, args, run_for_script)
@@ -121,6 +138,44 @@ static COMMANDS: &[Command] = &[
         keys::flush(call, args, Some(call.client.database))
     }),
     data("flushall", 0..=1, Keys::None, Delete, |call, args| keys::flush(call, args, None)),
+    data("append", 2..=2, Keys::First, Put, strings::append),
+    data("smismember", 2..=MANY, Keys::First, Get, sets::contains_each),
+    data("smove", 3..=3, Keys::FirstTwo, Put, sets::move_member),
+    data("spop", 1..=2, Keys::First, Delete, sets::pop),
+    data("srandmember", 1..=2, Keys::First, Get, sets::pick),
+    data("sscan", 2..=MANY, Keys::First, Get, |call, args| keys::scan_fields(call, args, Set)),
+    data("sunion", 1..=MANY, Keys::Each, Get, |call, args| sets::list(call, args, Union)),
+    data("sinter", 1..=MANY, Keys::Each, Get, |call, args| sets::list(call, args, Intersection)),
+    data("sdiff", 1..=MANY, Keys::Each, Get, |call, args| sets::list(call, args, Difference)),
+    data("sunionstore", 2..=MANY, Keys::Each, Put, |call, args| sets::store(call, args, Union)),
+    data("sinterstore", 2..=MANY, Keys::Each, Put, |call, args| sets::store(call, args, Intersection)),
+    data("sdiffstore", 2..=MANY, Keys::Each, Put, |call, args| sets::store(call, args, Difference)),
+    data("zincrby", 3..=3, Keys::First, Put, |call, args| {
+        sorted_sets::add(call, &[args[0], b"incr", args[1], args[2]])
+    }),
+    data("zmscore", 2..=MANY, Keys::First, Get, sorted_sets::get_many),
+    data("zrank", 2..=2, Keys::First, Get, sorted_sets::rank::<false>),
+    data("zrevrank", 2..=2, Keys::First, Get, sorted_sets::rank::<true>),
+    data("zcount", 3..=3, Keys::First, Get, |call, args| count(call, args, By::Score)),
+    data("zlexcount", 3..=3, Keys::First, Get, |call, args| count(call, args, By::Name)),
+    data("zrange", 3..=MANY, Keys::First, Get, |call, args| range(call, args, By::Rank, false)),
+    data("zrevrange", 3..=MANY, Keys::First, Get, |call, args| range(call, args, By::Rank, true)),
+    data("zrangebyscore", 3..=MANY, Keys::First, Get, |call, args| range(call, args, By::Score, false)),
+    data("zrevrangebyscore", 3..=MANY, Keys::First, Get, |call, args| range(call, args, By::Score, true)),
+    data("zrangebylex", 3..=MANY, Keys::First, Get, |call, args| range(call, args, By::Name, false)),
+    data("zrevrangebylex", 3..=MANY, Keys::First, Get, |call, args| range(call, args, By::Name, true)),
+    data("zremrangebyrank", 3..=3, Keys::First, Delete, |call, args| remove_range(call, args, By::Rank)),
+    data("zremrangebyscore", 3..=3, Keys::First, Delete, |call, args| remove_range(call, args, By::Score)),
+    data("zremrangebylex", 3..=3, Keys::First, Delete, |call, args| remove_range(call, args, By::Name)),
+    data("zpopmin", 1..=2, Keys::First, Delete, sorted_sets::pop::<false>),
+    data("zpopmax", 1..=2, Keys::First, Delete, sorted_sets::pop::<true>),
+    data("zscan", 2..=MANY, Keys::First, Get, |call, args| keys::scan_fields(call, args, SortedSet)),
+    data("publish", 2..=2, Keys::None, Put, pubsub::publish),
+    data("pubsub", 1..=MANY, Keys::None, Get, pubsub::inspect).on_primary(),
+    control("subscribe", 1..=MANY, |call, args| pubsub::subscribe(call, args, Topic::Channel)),
+    control("psubscribe", 1..=MANY, |call, args| pubsub::subscribe(call, args, Topic::Pattern)),
+    control("unsubscribe", 0..=MANY, |call, args| pubsub::unsubscribe(call, args, Topic::Channel)),
+    control("punsubscribe", 0..=MANY, |call, args| pubsub::unsubscribe(call, args, Topic::Pattern)),
     // The session handles these three where they are valid.
     control("multi", 0..=0, |_, _| Err(Error::Invalid("MULTI calls can not be nested"))),
     control("exec", 0..=0, |_, _| Err(Error::Invalid("EXEC without MULTI"))),
@@ -186,14 +241,13 @@ impl Command {
         self
     }
 
-    pub(super) fn find_by_name(name: &[u8]) -> Result<&'static Self, Error> {
-        let command = COMMANDS.iter().find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()));
-        command.ok_or_else(|| unsupported::refuse(name))
+    pub(super) fn find_by_name(name: &[u8]) -> Option<&'static Self> {
+        COMMANDS.iter().find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()))
     }
 
     /// Looks up a command, and checks its keys and the number of its arguments.
     pub(super) fn find(name: &[u8], arguments: Arguments<'_>) -> Result<&'static Self, Error> {
-        let command = Self::find_by_name(name)?;
+        let command = Self::find_by_name(name).ok_or_else(|| unsupported::refuse(name, arguments))?;
         if !command.argument_count.contains(&arguments.len()) {
             return Err(Error::Arity(command.name));
         }
@@ -264,6 +318,7 @@ impl Command {
         match self.keys {
             Keys::None => false,
             Keys::First => index == 0,
+            Keys::FirstTwo => index < 2,
             Keys::Each => true,
             Keys::Pairs => index.is_multiple_of(2),
         }
@@ -281,6 +336,7 @@ impl Command {
         let (keys, step) = match self.keys {
             Keys::None => (&arguments[..0], 1),
             Keys::First => (&arguments[..1], 1),
+            Keys::FirstTwo => (&arguments[..2], 1),
             Keys::Each => (arguments, 1),
             Keys::Pairs => (arguments, 2),
         };

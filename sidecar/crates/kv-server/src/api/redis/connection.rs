@@ -67,11 +67,14 @@ impl Connection<'_> {
                 return Err(Error::Overloaded);
             }
             let next = self.process();
+            let mailbox = self.session.client.mailbox.clone().filter(|mailbox| mailbox.is_unconfirmed.get());
+            let needs_confirmation = mailbox.is_some() && self.api.local_store.node().may_have_peers();
             if let Next::Forward(length) = next {
                 Box::pin(self.forward(length)).await;
-            } else if !self.session.stale_keys.is_empty() {
+            } else if needs_confirmation || !self.session.stale_keys.is_empty() {
                 Box::pin(self.forward(0)).await;
             }
+            mailbox.inspect(|mailbox| mailbox.is_unconfirmed.set(false));
             match next {
                 Next::Input(length) => needed = length,
                 Next::Sync => {
@@ -142,6 +145,13 @@ impl Connection<'_> {
     /// It does both at once, because many clients send a whole pipeline before they read anything.
     async fn exchange(&mut self, needed: usize) -> Result<bool, Error> {
         loop {
+            let mailbox = self.session.client.mailbox.as_ref();
+            if let Some(error) = mailbox.and_then(|mailbox| mailbox.closure()) {
+                error.inspect(|error| error.record(&self.api.local_store.stats));
+                self.session.replies.output = Default::default();
+                return Ok(false);
+            }
+            let has_messages = mailbox.is_some_and(|mailbox| mailbox.take(&mut self.session.replies));
             if let Poll::Ready(Err(_)) = poll_fn(|context| Poll::Ready(self.poll_flush(context))).await {
                 return Ok(false);
             }
@@ -154,7 +164,7 @@ impl Connection<'_> {
                 Box::pin(self.reserve(held.next_power_of_two(), unsent > 0)).await?;
                 continue;
             }
-            let can_read = unsent < MAX_UNSENT_BYTES;
+            let can_read = unsent < MAX_UNSENT_BYTES && !has_messages;
             if can_read && self.input.as_ref().is_some_and(|buffer| buffer.filled().len() >= needed) {
                 return Ok(true);
             }
@@ -194,6 +204,11 @@ impl Connection<'_> {
         }
         let max_buffered = self.max_held_bytes();
         poll_fn(|context| {
+            if let Some(mailbox) = &self.session.client.mailbox
+                && (mailbox.poll_has_messages(context) && !has_replies || mailbox.closure().is_some())
+            {
+                return Poll::Ready(Ok(true));
+            }
             if has_replies && let Poll::Ready(sent) = self.poll_send(context) {
                 return Poll::Ready(Ok(sent.is_ok()));
             }
@@ -229,12 +244,30 @@ impl Connection<'_> {
         self.session.replies.output.poll_send(context, &mut self.stream, &self.api.local_store.node())
     }
 
+    fn unsubscribe(&mut self) {
+        let (local, client) = (&self.api.local_store, &mut self.session.client);
+        let Some(mailbox) = client.mailbox.take() else { return };
+        let mut node = local.node();
+        client
+            .topics
+            .iter()
+            .for_each(|topic| local.subscribers.toggle(&mut node, local.now(), topic, &mailbox));
+        local.wake_for_output(&node);
+    }
+
     /// Sends the last replies, and discards further input so that no reset destroys them.
     async fn close(mut self) -> io::Result<u64> {
         self.input = None;
+        self.unsubscribe();
         timeout(WRITE_TIMEOUT, poll_fn(|context| self.poll_flush(context))).await??;
         self.stream.shutdown().await?;
-        let mut rest = self.stream.take(MAX_LINGER_BYTES);
+        let mut rest = (&mut self.stream).take(MAX_LINGER_BYTES);
         timeout(LINGER_TIMEOUT, tokio::io::copy(&mut rest, &mut tokio::io::sink())).await?
+    }
+}
+
+impl Drop for Connection<'_> {
+    fn drop(&mut self) {
+        self.unsubscribe();
     }
 }

@@ -18,14 +18,23 @@ pub(super) enum Error {
     /// phpredis turns `ERR` into `false`, but raises an exception for `NOPERM`.
     #[error(
         "NOPERM unknown command '{name}': this is the sidecar's key-value store, not Redis; it has strings, \
-         counters, hashes, scripts and expiry, but no lists, sets, streams or pub/sub"
+         hashes, sets, sorted sets, scripts, expiry and pub/sub"
     )]
     Unknown { name: String, reported_as: &'static str },
+    #[error(
+        "NOPERM unknown command '{0}': this is the sidecar's key-value store, not Redis, and it has no lists, streams \
+         or blocking pops; a job queue needs a server that does not accept writes on both sides of a partition"
+    )]
+    Queue(&'static str),
+    #[error(
+        "ERR Can't execute '{0}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT are allowed in this context"
+    )]
+    Subscribed(&'static str),
     #[error("ERR unknown command '{0}': this is the sidecar's key-value store, not Redis")]
     UnknownProbe(&'static str),
     /// Clients ask for optional features on each connection, and carry on without them.
-    #[error("ERR unknown subcommand; use ID, GETNAME, SETNAME or SETINFO")]
-    UnknownClientProbe,
+    #[error("ERR unknown subcommand; use {0}")]
+    UnknownSubcommand(&'static str),
     #[error("NOPERM {message}")]
     Refused { message: &'static str, reported_as: &'static str },
     #[error("ERR wrong number of arguments for '{0}' command")]
@@ -81,7 +90,7 @@ impl Error {
             Self::Full(_) => return stats.record_fault(Fault::Full),
             // Clients try these and fall back, or the cause has been counted.
             Self::UnknownProbe(_)
-            | Self::UnknownClientProbe
+            | Self::UnknownSubcommand(_)
             | Self::NoScript
             | Self::ProtocolVersion
             | Self::Aborted => return,
@@ -101,7 +110,9 @@ impl Error {
     /// Names what the store has refused, if Redis would have served it.
     fn refusal(&self) -> Option<&'static str> {
         match self {
-            Self::Unknown { reported_as, .. } | Self::Refused { reported_as, .. } => Some(reported_as),
+            Self::Unknown { reported_as, .. }
+            | Self::Refused { reported_as, .. }
+            | Self::Queue(reported_as) => Some(reported_as),
             Self::TooLarge => Some("an oversized command"),
             Self::Write(WriteError::KeyTooLarge(_)) => Some("an oversized key"),
             Self::Write(WriteError::ValueTooLarge(_)) => Some("an oversized value"),

@@ -18,6 +18,7 @@ pub fn redis_commands(input: &[u8]) {
 }
 
 fn run(mut input: &[u8], read_size: usize) -> Vec<u8> {
+    fastrand::seed(1);
     let now = Now { wall_millis: 1_800_000_000_000, monotonic: Duration::ZERO };
     let settings =
         NodeSettings { group: "a".to_owned(), max_size: 4096, digest_key: [1; 16], boot_id: 1, seed: 1 };

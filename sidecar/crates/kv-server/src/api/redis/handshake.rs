@@ -69,7 +69,7 @@ pub(super) fn client(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
         (b"getname", []) => call.reply.string(&call.client.name),
         (b"id", []) => call.reply.integer(call.client.id),
         (b"setinfo" | b"setname" | b"getname" | b"id", _) => return Err(Error::Arity("client")),
-        _ => return Err(Error::UnknownClientProbe),
+        _ => return Err(Error::UnknownSubcommand("ID, GETNAME, SETNAME or SETINFO")),
     }
     Ok(())
 }
@@ -100,6 +100,10 @@ pub(super) fn parse_database(argument: &[u8]) -> Option<u8> {
 
 pub(super) fn ping(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     match arguments.first() {
+        message if call.client.only_listens(call.reply) => {
+            call.reply.array(2);
+            call.reply.strings(&[b"pong", message.copied().unwrap_or_default()])?;
+        }
         Some(message) => call.reply.string(message),
         None => call.reply.status("PONG"),
     }

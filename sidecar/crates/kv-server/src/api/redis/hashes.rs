@@ -6,25 +6,20 @@ use gossip::{WriteError, parse_integer};
 
 use super::{
     call::{Arguments, Call, Outcome, integer},
+    collection::{Collection, Kind::Hash},
     decimal,
     error::Error,
-    glob,
-    hash::{self, Hash},
-    keys::ScanOptions,
 };
 
-/// `HSCAN` returns at most about this much at a time, whatever its `COUNT`.
-const MAX_PAGE_BYTES: usize = 512 * 1024;
-
 pub(super) fn get(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    let value = Hash::open(call.node, arguments[0])?.get(arguments[1]);
+    let value = Collection::open(call.node, Hash, arguments[0])?.get(arguments[1]);
     call.server.record_lookup(value.is_some());
     call.reply.optional_string(value)
 }
 
 pub(super) fn get_many(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    let hash = Hash::open(call.node, arguments[0])?;
-    let is_small = matches!(hash, Hash::Small(_));
+    let hash = Collection::open(call.node, Hash, arguments[0])?;
+    let is_small = matches!(hash, Collection::Small(_));
     let index: Option<HashMap<_, _>> =
         is_small.then(|| hash.fields().map(|[name, value]| (name, value)).collect());
     call.server.record_lookup(call.exists(arguments[0]));
@@ -36,7 +31,7 @@ pub(super) fn get_many(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome
 }
 
 pub(super) fn get_all(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    let hash = Hash::open(call.node, arguments[0])?;
+    let hash = Collection::open(call.node, Hash, arguments[0])?;
     let count = hash.fields().count();
     call.server.record_lookup(count > 0);
     call.reply.map(count);
@@ -45,31 +40,9 @@ pub(super) fn get_all(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome 
 
 /// Lists the names of the fields if `PART` is 0, and their values if it is 1.
 pub(super) fn list<const PART: usize>(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    let hash = Hash::open(call.node, arguments[0])?;
+    let hash = Collection::open(call.node, Hash, arguments[0])?;
     call.reply.array(hash.fields().count());
     hash.fields().try_for_each(|field| call.reply.optional_string(Some(field[PART])))
-}
-
-pub(super) fn scan(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    let options = ScanOptions::parse(&arguments[1..])?;
-    let hash = Hash::open(call.node, arguments[0])?;
-    if options.wanted_type.is_some() {
-        return Err(Error::Syntax);
-    }
-    let (mut fields, next) = hash.page(options.cursor, options.count, MAX_PAGE_BYTES);
-    fields.retain(|[name, _]| glob::matches(options.pattern, name));
-    call.reply.array(2);
-    call.reply.string(next.to_string().as_bytes());
-    call.reply.array(2 * fields.len());
-    fields.as_flattened().iter().try_for_each(|bytes| call.reply.optional_string(Some(bytes)))
-}
-
-pub(super) fn count(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    call.reply_integer(Hash::open(call.node, arguments[0])?.len())
-}
-
-pub(super) fn exists(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    call.reply_integer(u8::from(Hash::open(call.node, arguments[0])?.get(arguments[1]).is_some()))
 }
 
 pub(super) fn set(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
@@ -83,7 +56,7 @@ pub(super) fn set_many(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome
 }
 
 pub(super) fn set_if_absent(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    if Hash::open(call.node, arguments[0])?.get(arguments[1]).is_some() {
+    if Collection::open(call.node, Hash, arguments[0])?.get(arguments[1]).is_some() {
         call.reply_integer(0)
     } else {
         set(call, arguments)
@@ -92,7 +65,8 @@ pub(super) fn set_if_absent(call: &mut Call<'_>, arguments: Arguments<'_>) -> Ou
 
 pub(super) fn increment(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let amount = integer(arguments[2])?;
-    let number = Hash::open(call.node, arguments[0])?.get(arguments[1]).map_or(Some(0), parse_integer);
+    let number =
+        Collection::open(call.node, Hash, arguments[0])?.get(arguments[1]).map_or(Some(0), parse_integer);
     let number = number.ok_or(Error::Invalid("hash value is not an integer"))?;
     let total = number.checked_add(amount).ok_or(WriteError::Overflow)?;
     insert(call, arguments[0], &[arguments[1], itoa::Buffer::new().format(total).as_bytes()])?;
@@ -101,19 +75,15 @@ pub(super) fn increment(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcom
 
 pub(super) fn increment_by_float(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let amount = decimal::parse(arguments[2]).ok_or(decimal::NOT_A_FLOAT)?;
-    let number = decimal::parse(Hash::open(call.node, arguments[0])?.get(arguments[1]).unwrap_or(b"0"));
+    let number =
+        decimal::parse(Collection::open(call.node, Hash, arguments[0])?.get(arguments[1]).unwrap_or(b"0"));
     let total = decimal::add(number.ok_or(Error::Invalid("hash value is not a float"))?, amount)?;
     insert(call, arguments[0], &[arguments[1], total.as_bytes()])?;
     call.reply.optional_string(Some(total.as_bytes()))
 }
 
-pub(super) fn delete(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    let count = hash::remove_fields(call.node, call.now, arguments[0], &arguments[1..])?;
-    call.reply_integer(count)
-}
-
 /// Sets fields from alternating names and values, and returns how many are new.
 fn insert(call: &mut Call<'_>, key: &[u8], words: Arguments<'_>) -> Result<usize, Error> {
     let (updates, []) = words.as_chunks::<2>() else { return Err(Error::Arity(call.name)) };
-    hash::set_fields(call.node, call.now, key, updates)
+    call.edit(Hash, key).set(updates)
 }

@@ -22,6 +22,11 @@ pub(super) fn info(call: &mut Call<'_>, wanted: Arguments<'_>) -> Outcome {
     let is_loading = matches!(call.node.completeness(), Completeness::Syncing | Completeness::Rejected);
     let status = call.node.status(call.now);
     let server = call.server;
+    let eviction = match call.client.database {
+        database if !call.node.is_cache(database) => "noeviction",
+        0 => "volatile-lru",
+        _ => "allkeys-lru",
+    };
     let sections = [
         (
             "Server",
@@ -34,7 +39,7 @@ pub(super) fn info(call: &mut Call<'_>, wanted: Arguments<'_>) -> Outcome {
         (
             "Memory",
             format!(
-                "used_memory:{}\r\nmaxmemory:{}\r\n",
+                "used_memory:{}\r\nmaxmemory:{}\r\nmaxmemory_policy:{eviction}\r\n",
                 status.value_bytes,
                 call.stats.status().max_bytes / 5 * 4
             ),

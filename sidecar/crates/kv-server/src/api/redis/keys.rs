@@ -1,4 +1,4 @@
-//! The commands that find, list, watch, rename and delete keys.
+//! The commands that find, list, watch, rename and delete keys, and the fields of any collection.
 
 use gossip::{
     Generation, Node, WatchToken,
@@ -7,11 +7,12 @@ use gossip::{
 
 use super::{
     call::{Arguments, Call, Outcome, integer},
+    collection::{Collection, Kind},
     error::Error,
     glob,
-    hash::is_hash,
     parser::MAX_COMMAND_BYTES,
     reply::Replies,
+    score,
 };
 
 /// Matching takes time in proportion to the lengths of both the pattern and the key.
@@ -20,16 +21,19 @@ const MAX_PATTERN_BYTES: usize = 1024;
 /// A client's watches travel with each of its requests to the primary.
 const MAX_WATCHED_BYTES: usize = 1 << 20;
 
-/// The arguments of `SCAN`, and of `HSCAN` after the key.
-pub(super) struct ScanOptions<'a> {
-    pub(super) cursor: u64,
-    pub(super) pattern: &'a [u8],
-    pub(super) count: usize,
-    pub(super) wanted_type: Option<&'a [u8]>,
+/// The scan of a collection returns at most about this much at a time, whatever its `COUNT`.
+const MAX_PAGE_BYTES: usize = 512 * 1024;
+
+/// The arguments of `SCAN`, and those that follow the key in the scan of a collection.
+struct ScanOptions<'a> {
+    cursor: u64,
+    pattern: &'a [u8],
+    count: usize,
+    wanted_type: Option<&'a [u8]>,
 }
 
 impl<'a> ScanOptions<'a> {
-    pub(super) fn parse(arguments: Arguments<'a>) -> Result<Self, Error> {
+    fn parse(arguments: Arguments<'a>) -> Result<Self, Error> {
         let cursor = str::from_utf8(arguments[0]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or(Error::Invalid("invalid cursor"))?;
         let (words, []) = arguments[1..].as_chunks::<2>() else { return Err(Error::Syntax) };
@@ -75,7 +79,7 @@ pub(super) fn type_of(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome 
 }
 
 fn type_name(node: &Node, key: &[u8]) -> &'static str {
-    node.get(key).map_or("none", |value| if is_hash(value.bytes) { "hash" } else { "string" })
+    node.get(key).map_or("none", |value| Kind::of(value.bytes).map_or("string", Kind::name))
 }
 
 pub(super) fn delete(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
@@ -162,7 +166,42 @@ pub(super) fn scan(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     write_keys(call.reply, &keys)
 }
 
-fn check_pattern(pattern: &[u8]) -> Result<&[u8], Error> {
+pub(super) fn scan_fields(call: &mut Call<'_>, arguments: Arguments<'_>, kind: Kind) -> Outcome {
+    let options = ScanOptions::parse(&arguments[1..])?;
+    let collection = Collection::open(call.node, kind, arguments[0])?;
+    if options.wanted_type.is_some() {
+        return Err(Error::Syntax);
+    }
+    let (mut fields, next) = collection.page(options.cursor, options.count, MAX_PAGE_BYTES);
+    fields.retain(|[name, _]| glob::matches(options.pattern, name));
+    call.reply.array(2);
+    call.reply.string(next.to_string().as_bytes());
+    call.reply.array(if kind == Kind::Set { 1 } else { 2 } * fields.len());
+    for [name, value] in fields {
+        call.reply.optional_string(Some(name))?;
+        match kind {
+            Kind::Hash => call.reply.string(value),
+            Kind::Set => {}
+            Kind::SortedSet => call.reply.string(score::format(score::decode(value)).as_bytes()),
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn count_fields(call: &mut Call<'_>, arguments: Arguments<'_>, kind: Kind) -> Outcome {
+    call.reply_integer(Collection::open(call.node, kind, arguments[0])?.len())
+}
+
+pub(super) fn has_field(call: &mut Call<'_>, arguments: Arguments<'_>, kind: Kind) -> Outcome {
+    call.reply_integer(u8::from(Collection::open(call.node, kind, arguments[0])?.get(arguments[1]).is_some()))
+}
+
+pub(super) fn remove_fields(call: &mut Call<'_>, arguments: Arguments<'_>, kind: Kind) -> Outcome {
+    let count = call.edit(kind, arguments[0]).remove(&arguments[1..])?;
+    call.reply_integer(count)
+}
+
+pub(super) fn check_pattern(pattern: &[u8]) -> Result<&[u8], Error> {
     if pattern.len() > MAX_PATTERN_BYTES {
         return Err(Error::Invalid("the pattern exceeds 1024 bytes; use a shorter one"));
     }

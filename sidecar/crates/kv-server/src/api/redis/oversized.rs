@@ -23,7 +23,7 @@ pub(super) struct Oversized {
 impl Oversized {
     /// Consumes the header of the command in `input`, whose first `words` have been parsed.
     pub(super) fn begin(input: &mut &[u8], words: &[&[u8]]) -> Option<Self> {
-        let command = Command::find_by_name(words.first()?).ok()?;
+        let command = Command::find_by_name(words.first()?)?;
         let mut offset = 0;
         let word_count = parse_length(input, &mut offset, MAX_ARGUMENTS).ok()??;
         *input = &input[offset..];

@@ -2,7 +2,7 @@
 
 use gossip::Node;
 
-use super::{error::Error, hash::is_hash};
+use super::{collection::Kind, error::Error};
 use crate::api::output::Output;
 
 const MAX_COPIED_BYTES: usize = 8 << 20;
@@ -44,6 +44,23 @@ impl Replies {
         if self.is_resp3 { self.number(b'%', length) } else { self.array(2 * length) }
     }
 
+    pub(super) fn set(&mut self, length: usize) {
+        self.number(if self.is_resp3 { b'~' } else { b'*' }, length);
+    }
+
+    /// Starts a message that the client has not asked for.
+    pub(super) fn push(&mut self, length: usize) {
+        self.number(if self.is_resp3 { b'>' } else { b'*' }, length);
+    }
+
+    pub(super) fn double(&mut self, text: &str) {
+        if self.is_resp3 { self.line(b',', text) } else { self.string(text.as_bytes()) }
+    }
+
+    pub(super) fn strings(&mut self, strings: &[impl AsRef<[u8]>]) -> Result<(), Error> {
+        strings.iter().try_for_each(|bytes| self.optional_string(Some(bytes.as_ref())))
+    }
+
     pub(super) fn string(&mut self, bytes: &[u8]) {
         self.number(b'$', bytes.len());
         self.output.bytes.extend_from_slice(bytes);
@@ -75,7 +92,7 @@ impl Replies {
             self.null();
             return Ok(false);
         };
-        if is_hash(value.bytes) {
+        if Kind::of(value.bytes).is_some() {
             return Err(Error::WrongType);
         }
         if self.copies_values {

@@ -235,6 +235,17 @@ impl Session {
     ) -> Result<bool, Error> {
         let [name, arguments @ ..] = words else { return Ok(true) };
         let command = Command::find(name, arguments)?;
+        let is_subscription = command.operation.is_none() && command.name.ends_with("subscribe");
+        if is_subscription && self.transaction.is_some() {
+            let message = "a transaction cannot change subscriptions; send the command outside MULTI";
+            return Err(Error::Refused { message, reported_as: "a subscription in a transaction" });
+        }
+        if self.client.only_listens(&self.replies)
+            && !is_subscription
+            && !matches!(command.name, "ping" | "quit")
+        {
+            return Err(Error::Subscribed(command.name));
+        }
         if self.failure.is_none() && !command.can_run(store.node, self.client.database, arguments) {
             return Err(Error::NotSynced(sync_gate::explain(store.node)));
         }

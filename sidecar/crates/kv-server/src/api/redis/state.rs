@@ -8,12 +8,13 @@ use std::{
 
 use gossip::database::DATABASE_COUNT;
 
-use super::script_cache::ScriptCache;
+use super::{script_cache::ScriptCache, subscribers::Subscribers};
 use crate::keep_alive::KeepAlive;
 
 #[derive(Default)]
 pub(crate) struct ServerState {
     pub(in crate::api) keep_alive: Rc<KeepAlive>,
+    pub(super) subscribers: Rc<Subscribers>,
     pub(super) scripts: RefCell<ScriptCache>,
     pub(super) client_count: Cell<usize>,
     pub(super) commands: Cell<u64>,
@@ -24,8 +25,8 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    pub(crate) fn new(keep_alive: KeepAlive) -> Self {
-        Self { keep_alive: Rc::new(keep_alive), ..Self::default() }
+    pub(crate) fn new(keep_alive: KeepAlive, subscribers: Rc<Subscribers>) -> Self {
+        Self { keep_alive: Rc::new(keep_alive), subscribers, ..Self::default() }
     }
 
     pub(super) fn record_lookup(&self, is_hit: bool) {

@@ -2,10 +2,10 @@
 
 use super::{
     call::{Arguments, Call, Outcome, integer},
+    collection::is_reserved,
     decimal,
     error::Error,
     expiry::TimeFormat,
-    hash::is_reserved,
 };
 
 pub(super) fn get(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
@@ -30,7 +30,7 @@ pub(super) fn get_and_delete(call: &mut Call<'_>, arguments: Arguments<'_>) -> O
 
 pub(super) fn get_range(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let (start, end) = (integer(arguments[1])?, integer(arguments[2])?);
-    if call.holds_hash(arguments[0]) {
+    if call.holds_collection(arguments[0]) {
         return Err(Error::WrongType);
     }
     let value = call.node.get(arguments[0]).map_or(&[][..], |value| value.bytes);
@@ -42,10 +42,21 @@ pub(super) fn get_range(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcom
 }
 
 pub(super) fn length(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    if call.holds_hash(arguments[0]) {
+    if call.holds_collection(arguments[0]) {
         return Err(Error::WrongType);
     }
     call.reply_integer(call.node.get(arguments[0]).map_or(0, |value| value.bytes.len()))
+}
+
+pub(super) fn append(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
+    let key = arguments[0];
+    if call.holds_collection(key) {
+        return Err(Error::WrongType);
+    }
+    let value = [call.node.get(key).map_or(&[][..], |value| value.bytes), arguments[1]].concat();
+    check_string(&value)?;
+    call.put(key, &value, call.node.remaining_ttl(call.now, key))?;
+    call.reply_integer(value.len())
 }
 
 pub(super) fn set(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
@@ -118,14 +129,14 @@ pub(super) fn increment<const SIGN: i64>(call: &mut Call<'_>, arguments: Argumen
     let amount = amount.checked_mul(SIGN).ok_or(Error::Invalid("decrement would overflow"))?;
     match call.node.increment(call.now, arguments[0], amount) {
         Ok(total) => call.reply_integer(total),
-        Err(_) if call.holds_hash(arguments[0]) => Err(Error::WrongType),
+        Err(_) if call.holds_collection(arguments[0]) => Err(Error::WrongType),
         Err(error) => Err(error.into()),
     }
 }
 
 pub(super) fn increment_by_float(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let key = arguments[0];
-    if call.holds_hash(key) {
+    if call.holds_collection(key) {
         return Err(Error::WrongType);
     }
     let number = decimal::parse(call.node.get(key).map_or(b"0", |value| value.bytes));
@@ -139,7 +150,7 @@ pub(super) fn increment_by_float(call: &mut Call<'_>, arguments: Arguments<'_>) 
 fn check_string(value: &[u8]) -> Outcome {
     if is_reserved(value) {
         return Err(Error::Invalid(
-            "the value ends with the 16 bytes that mark the store's hashes; encode it differently",
+            "the value ends with the 16 bytes that mark the store's hashes and sets; encode it differently",
         ));
     }
     Ok(())

@@ -4,7 +4,7 @@ use gossip::parse_integer;
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::limits;
-use crate::api::redis::{error::Error, parser::MAX_COMMAND_BYTES, reply::Replies};
+use crate::api::redis::{error::Error, parser::MAX_COMMAND_BYTES, reply::Replies, score};
 
 const MAX_DEPTH: usize = 32;
 const TOO_DEEP: Error = Error::Invalid("the script's result is nested too deeply");
@@ -48,6 +48,12 @@ pub(super) fn read_reply(lua: &Lua, input: &mut &[u8]) -> mlua::Result<Value> {
             (0..count).try_for_each(|_| map.raw_set(read_reply(lua, input)?, read_reply(lua, input)?))?;
             Value::Table(lua.create_table_from([("map", map)])?)
         }
+        (b'~', count) => {
+            let set = lua.create_table()?;
+            (0..count).try_for_each(|_| set.raw_set(read_reply(lua, input)?, true))?;
+            Value::Table(lua.create_table_from([("set", set)])?)
+        }
+        (b',', _) => Value::Table(lua.create_table_from([("double", score::parse(text).ok())])?),
         (b'_', _) => Value::Nil,
         _ => Value::Boolean(false),
     })
@@ -100,8 +106,7 @@ impl ResultWriter<'_> {
             self.reply.map(map.pairs::<Value, Value>().count());
             map.for_each(|key, value| self.write(&key, depth).and_then(|()| self.write(&value, depth)))?;
         } else if let Value::Table(set) = table.raw_get("set")? {
-            let count = set.pairs::<Value, Value>().count();
-            self.write_line(if self.reply.is_resp3 { '~' } else { '*' }, &count.to_string());
+            self.reply.set(set.pairs::<Value, Value>().count());
             set.for_each(|member, _: Value| self.write(&member, depth))?;
         } else {
             self.reply.array(table.sequence_values::<Value>().count());
