@@ -17,6 +17,7 @@ mod signals;
 use std::{future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::Router;
+use futures::future::OptionFuture;
 use futures::{FutureExt, TryFutureExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Client;
@@ -51,7 +52,7 @@ use crate::{
     identity::{self, IdentityLifetimes, IdentitySigner, InvalidLifetimesError},
     lookup::{self, LookupHub, LookupSettings},
     relay::{self, RelayCache},
-    server::{self, ServeError, ServerLimits},
+    server::{self, ServerLimits},
     status_page::{CertificateExpiry, StatusPage, service_graph::ServiceGraph},
     telemetry::{self, Readiness},
     watches::index_watches,
@@ -89,8 +90,6 @@ pub enum RunError {
     ServingCert(#[from] ServingCertError),
     #[error(transparent)]
     IdentityLifetimes(#[from] InvalidLifetimesError),
-    #[error("a listener stopped unexpectedly; the pod restarts")]
-    Serve(#[from] ServeError),
     #[error("{0} exited unexpectedly; this is a bug")]
     TaskExited(&'static str),
     #[error("a task failed; this is a bug")]
@@ -156,7 +155,7 @@ struct Operator {
     leader_tasks: SupervisedTasks,
     leader_election_task: JoinHandle<()>,
     release_lease: CancellationToken,
-    listener_task: JoinHandle<Result<(), ServeError>>,
+    listener_task: JoinHandle<()>,
     close_listeners: CancellationToken,
 }
 
@@ -204,7 +203,7 @@ impl Operator {
         let issuer =
             server::serve(ServerLimits::IDENTITY, sockets.identity, tls, issuer, close(), DRAIN_TIMEOUT);
         let relay = builder.start_relay(sockets.relay, close());
-        let listeners = tokio::spawn(futures::future::try_join3(webhook, issuer, relay).map_ok(|_| ()));
+        let listeners = tokio::spawn(futures::future::join3(webhook, issuer, relay).map(drop));
 
         let OperatorBuilder { readiness, background_tasks, leader_tasks, .. } = builder;
         Ok(Self {
@@ -224,7 +223,7 @@ impl Operator {
         let error = tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
             served = &mut self.listener_task => {
-                return Err(served?.err().map_or(RunError::TaskExited("a listener"), RunError::Serve));
+                return Err(served.map_or_else(RunError::TaskFailed, |()| RunError::TaskExited("a listener")));
             }
             error = self.background_tasks.wait_for_exit() => error,
             error = self.leader_tasks.wait_for_exit(), if !shutdown.is_cancelled() => error,
@@ -242,7 +241,7 @@ impl Operator {
         self.leader_election_task.await?;
         lame_duck.await;
         self.close_listeners.cancel();
-        self.listener_task.await??;
+        self.listener_task.await?;
         info!("the operator has stopped");
         Ok(())
     }
@@ -475,7 +474,7 @@ impl OperatorBuilder {
         &mut self,
         listener: Option<TcpListener>,
         close: CancellationToken,
-    ) -> impl Future<Output = Result<(), ServeError>> + use<> {
+    ) -> OptionFuture<impl Future<Output = ()> + use<>> {
         let server = listener.map(|listener| {
             let cache = Arc::new(RelayCache::default());
             for watch in relay::relay_cache_watches(&self.client, &self.index, &cache) {
@@ -495,12 +494,7 @@ impl OperatorBuilder {
                 DRAIN_TIMEOUT,
             )
         });
-        async move {
-            match server {
-                Some(server) => server.await,
-                None => Ok(()),
-            }
-        }
+        server.into()
     }
 }
 

@@ -7,7 +7,6 @@
 mod peers;
 
 use std::{
-    convert::Infallible,
     future::pending,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -61,13 +60,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay after an accept error, such as too many open files, that would otherwise recur immediately.
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
-
-/// An error that prevents a listener from serving and needs an administrator to fix.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    #[error("the listening socket is not usable")]
-    Listener(#[source] io::Error),
-}
 
 /// Listen backlog, capped by `net.core.somaxconn`. A rollout can make a thousand sidecars connect at the same
 /// time. With tokio's default of 128, the excess would be dropped and would retry seconds later or never.
@@ -238,8 +230,7 @@ pub async fn serve(
     router: Router,
     shutdown: CancellationToken,
     grace: Duration,
-) -> Result<(), ServeError> {
-    listener.local_addr().map_err(ServeError::Listener)?;
+) {
     let permits = Arc::new(Semaphore::new(limits.max_connections));
     let peers = PerIpLimiter::new(limits.max_connections_per_ip);
     let authenticated = limits.authenticated.map(|limits| Arc::new(AuthenticatedPool::new(limits)));
@@ -285,7 +276,6 @@ pub async fn serve(
         );
     }
     connections.shutdown().await;
-    Ok(())
 }
 
 /// Counts the connections to which [`ServerLimits::authenticated`] applies.
@@ -335,13 +325,13 @@ async fn serve_tls_connection(
         if let Some(peer) = &peer {
             request.extensions_mut().insert(peer.clone());
         }
-        Box::pin(call_router(router.clone(), request))
+        Box::pin(router.clone().oneshot(request.map(Body::new)))
     });
     let stream = TokioIo::new(stream);
     let serving = async {
         if is_h2 {
             let end = async {
-                drop(timeout(limits.max_connection_age, wait_until_either_canceled(&shutdown, &end.0)).await);
+                drop(timeout(limits.max_connection_age, shutdown.run_until_cancelled(end.closing())).await);
                 end.close_gracefully();
             };
             drive_connection(Box::pin(http2_builder(limits).serve_connection(stream, service)), end, limits)
@@ -367,13 +357,6 @@ async fn serve_tls_connection(
             debug!(%error, "connection closed with an error");
         },
         () = no_first_request => debug!("closing connection: no request received"),
-    }
-}
-
-async fn wait_until_either_canceled(one: &CancellationToken, other: &CancellationToken) {
-    tokio::select! {
-        () = one.cancelled() => {}
-        () = other.cancelled() => {}
     }
 }
 
@@ -430,13 +413,6 @@ async fn accept(
             }
         }
     }
-}
-
-async fn call_router(
-    router: Router,
-    request: Request<Incoming>,
-) -> Result<axum::response::Response, Infallible> {
-    router.oneshot(request.map(Body::new)).await
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub(crate) fn serve(kind: ServerKind) -> Result<(), BenchError> {
         runtime.spawn(serve_tls(ServerLimits::WEBHOOK, listener, tls, router(kind), shutdown.clone(), grace));
     io::stdin().read_to_end(&mut Vec::new())?;
     shutdown.cancel();
-    Ok(runtime.block_on(task)??)
+    Ok(runtime.block_on(task)?)
 }
 
 pub(crate) fn router(kind: ServerKind) -> Router {

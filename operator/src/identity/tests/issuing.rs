@@ -68,7 +68,7 @@ async fn issued_certificate_works_for_mutual_tls() {
     let chain =
         tokio::time::timeout(TEST_TIMEOUT, request_certificate(&endpoint, address, &key)).await.unwrap();
     shutdown.cancel();
-    server_task.await.unwrap().unwrap();
+    server_task.await.unwrap();
 
     let roots = root_store(&endpoint.cas.trust_bundle());
     let chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes()).map(Result::unwrap).collect();

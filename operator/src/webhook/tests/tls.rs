@@ -24,13 +24,13 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
 
 use super::{TEST_TIMEOUT, TestWebhook, opted_in_review};
-use crate::server::{ServeError, ServerLimits, serve, server_config, with_connection_close};
+use crate::server::{ServerLimits, serve, server_config, with_connection_close};
 
 struct TestServer {
     address: SocketAddr,
     tls: Arc<ArcSwap<ServerConfig>>,
     shutdown: CancellationToken,
-    task: JoinHandle<Result<(), ServeError>>,
+    task: JoinHandle<()>,
 }
 
 /// Generates a self-signed certificate and a server config that uses it.
@@ -117,7 +117,7 @@ async fn serves_http1_and_http2() {
     assert!(status == StatusCode::OK && body.contains("JSONPatch"), "{body}");
 
     server.shutdown.cancel();
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
     timeout(TEST_TIMEOUT, http1_connection).await.unwrap().unwrap().unwrap();
     timeout(TEST_TIMEOUT, http2_connection).await.unwrap().unwrap().unwrap();
 }
@@ -144,7 +144,7 @@ async fn accepts_many_connections_from_one_client() {
     }
     drop(open);
     server.shutdown.cancel();
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -181,7 +181,7 @@ async fn drain_closes_connection_after_response() {
     assert_eq!(read_response(sender.send_request(review_request()).await.unwrap()).await.0, StatusCode::OK);
     drop(sender);
     server.shutdown.cancel();
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -194,7 +194,7 @@ async fn tls_rotation_applies_to_new_connections() {
     server.tls.store(Arc::new(next));
     connect(server.address, &new, b"h2").await.unwrap();
     server.shutdown.cancel();
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
 }
 
 /// Returns a router whose handler signals when a request arrives, then waits for a signal to respond.
@@ -226,7 +226,7 @@ async fn drain_finishes_inflight_request() {
     finish.notify_one();
     let response = timeout(TEST_TIMEOUT, response).await.unwrap().unwrap().unwrap();
     assert_eq!(read_response(response).await, (StatusCode::OK, "done".to_owned()));
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
     assert!(TcpStream::connect(server.address).await.is_err(), "new connections should be refused");
     drop(connection);
 }
@@ -243,7 +243,7 @@ async fn drain_aborts_request_after_grace_period() {
     let response = tokio::spawn(sender.send_request(request));
     timeout(TEST_TIMEOUT, arrived.notified()).await.unwrap();
     server.shutdown.cancel();
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
     assert!(timeout(TEST_TIMEOUT, response).await.unwrap().unwrap().is_err());
     drop(connection);
 }
@@ -258,7 +258,7 @@ async fn drops_non_tls_client() {
     let _ = timeout(TEST_TIMEOUT, plain.read_to_end(&mut rest)).await.unwrap();
     connect(server.address, &root, b"h2").await.unwrap();
     server.shutdown.cancel();
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -274,7 +274,7 @@ async fn first_request_timeout_closes_connection() {
             .expect("the server should close the connection");
     }
     server.shutdown.cancel();
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -288,7 +288,7 @@ async fn limits_connections_per_address() {
     let reconnect = async { while connect(server.address, &root, b"h2").await.is_err() {} };
     timeout(TEST_TIMEOUT, reconnect).await.unwrap();
     server.shutdown.cancel();
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -305,5 +305,5 @@ async fn closes_http2_connection_at_max_age() {
         .unwrap();
     drop(sender);
     server.shutdown.cancel();
-    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, server.task).await.unwrap().unwrap();
 }
