@@ -15,7 +15,7 @@ use operator_plugin::{
     self as plugin, Cli, Command, PLUGIN_COMPLETER_NAME, PLUGIN_NAME, PluginCli, PluginCommand,
 };
 use terminal_output::{data_stdout, stderr, stdout};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 #[cfg(target_os = "linux")]
 #[global_allocator]
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
 fn run_completer(first: usize) -> anyhow::Result<ExitCode> {
     let words: Vec<String> =
         env::args_os().skip(first).map(|word| word.to_string_lossy().into_owned()).collect();
-    build_runtime()?.block_on(plugin::complete(&words, stdout()))?;
+    block_on(plugin::complete(&words, stdout()))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -57,41 +57,27 @@ fn run_plugin(PluginCli { command, connection }: PluginCli) -> anyhow::Result<Ex
     let mut out = stdout();
     let notes = stderr();
     match command {
-        PluginCommand::Dashboard(args) => {
-            build_runtime()?.block_on(plugin::dashboard(&args, &connection, out, notes))?
-        }
+        PluginCommand::Dashboard(args) => block_on(plugin::dashboard(&args, &connection, out, notes))?,
         PluginCommand::Explain(args) => match &args.reference {
-            Some(reference) => {
-                build_runtime()?.block_on(plugin::explain_object(reference, args.output, &connection, out))?
-            }
+            Some(reference) => block_on(plugin::explain_object(reference, args.output, &connection, out))?,
             None => plugin::explain(&args.to_offline(&connection), args.output, out)?,
         },
-        PluginCommand::Status(args) => build_runtime()?.block_on(plugin::status(&args, &connection, out))?,
-        PluginCommand::Top(args) => build_runtime()?.block_on(plugin::top(&args, &connection, notes))?,
-        PluginCommand::Stat(args) => {
-            build_runtime()?.block_on(plugin::stat(&args, &connection, out, notes))?
-        }
-        PluginCommand::Edges(args) => {
-            build_runtime()?.block_on(plugin::edges(&args, &connection, out, notes))?
-        }
-        PluginCommand::Tap(args) => build_runtime()?.block_on(plugin::tap(&args, &connection, out, notes))?,
+        PluginCommand::Status(args) => block_on(plugin::status(&args, &connection, out))?,
+        PluginCommand::Top(args) => block_on(plugin::top(&args, &connection, notes))?,
+        PluginCommand::Stat(args) => block_on(plugin::stat(&args, &connection, out, notes))?,
+        PluginCommand::Edges(args) => block_on(plugin::edges(&args, &connection, out, notes))?,
+        PluginCommand::Tap(args) => block_on(plugin::tap(&args, &connection, out, notes))?,
         PluginCommand::Kv(args) => {
-            let session = build_runtime()?.block_on(plugin::KvSession::open(args, &connection, notes))?;
+            let session = block_on(plugin::KvSession::open(args, &connection, notes))?;
             return Ok(session.run()?);
         }
-        PluginCommand::Cache(args) => {
-            build_runtime()?.block_on(plugin::cache(&args, &connection, out, notes))?
-        }
-        PluginCommand::Log(args) => {
-            build_runtime()?.block_on(plugin::set_log_level(&args, &connection, out, notes))?
-        }
+        PluginCommand::Cache(args) => block_on(plugin::cache(&args, &connection, out, notes))?,
+        PluginCommand::Log(args) => block_on(plugin::set_log_level(&args, &connection, out, notes))?,
         PluginCommand::Check(args) => {
-            let passed = build_runtime()?.block_on(plugin::check(&args, &connection, out))?;
+            let passed = block_on(plugin::check(&args, &connection, out))?;
             return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
-        PluginCommand::Suggest(args) => {
-            build_runtime()?.block_on(plugin::suggest(&args, &connection, out))?
-        }
+        PluginCommand::Suggest(args) => block_on(plugin::suggest(&args, &connection, out))?,
         PluginCommand::Inject(args) => plugin::inject(&args, data_stdout(), notes)?,
         PluginCommand::Uninject(args) => plugin::uninject(&args, data_stdout())?,
         PluginCommand::Completion { shell } => plugin::print_plugin_completion_script(shell, out)?,
@@ -104,16 +90,14 @@ fn run_command(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Run(args) => {
             telemetry::init(args.log_level, args.log_format)?;
-            Ok(build_runtime()?.block_on(operator::run::run(*args))?)
+            block_on(operator::run::run(*args))
         }
         Command::Inject(args) => Ok(plugin::inject(&args, data_stdout(), stderr())?),
         Command::Uninject(args) => Ok(plugin::uninject(&args, data_stdout())?),
         Command::Explain { args, output } => Ok(plugin::explain(&args, output, stdout())?),
-        Command::Status { args, connection } => {
-            Ok(build_runtime()?.block_on(plugin::status(&args, &connection, stdout()))?)
-        }
+        Command::Status { args, connection } => block_on(plugin::status(&args, &connection, stdout())),
         Command::Probe { url } => {
-            let body = build_runtime()?.block_on(plugin::probe(&url))?;
+            let body = block_on(plugin::probe(&url))?;
             Ok(writeln!(stdout(), "{} returned 200: {}", redact_url(&url.to_string()), body.trim())?)
         }
         Command::Completions { shell } => Ok(plugin::print_completion_script(shell, stdout())?),
@@ -121,10 +105,10 @@ fn run_command(command: Command) -> anyhow::Result<()> {
     }
 }
 
-/// Builds a runtime with two worker threads. With one, a busy controller would delay admissions; more would
-/// only waste memory on large nodes.
-fn build_runtime() -> io::Result<Runtime> {
-    Builder::new_multi_thread().worker_threads(2).enable_all().build()
+/// Runs `task` on two worker threads. With one, a busy controller would delay admissions; more would only
+/// waste memory on large nodes.
+fn block_on<T>(task: impl Future<Output = Result<T, impl Into<anyhow::Error>>>) -> anyhow::Result<T> {
+    Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(task).map_err(Into::into)
 }
 
 /// Returns `true` if the reader of stdout closed the pipe, as `head` does. Only the first two errors in the

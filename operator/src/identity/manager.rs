@@ -64,22 +64,17 @@ pub struct IdentityCaManager {
 
 impl IdentityCaManager {
     /// Creates a manager. The Secret has no owner, because pods outlive an uninstalled operator and must
-    /// still trust its CA after a reinstall.
+    /// still trust its CA after a reinstall. The CA in `external_ca_dir`, if given, replaces a generated one.
     pub fn new(
         client: Client,
         index: Arc<Index>,
         signer: Arc<IdentitySigner>,
         (namespace, secret): (&str, &str),
+        external_ca_dir: Option<PathBuf>,
     ) -> Self {
         let secret = SecretStore::new(client.clone(), namespace, secret, None);
         let publisher = BundlePublisher::new(client, Arc::clone(&index));
-        Self { secret, index, lifetimes: signer.lifetimes, signer, publisher, external_ca_dir: None }
-    }
-
-    /// Uses the CA in `directory`, if given, instead of generating one.
-    #[must_use]
-    pub fn with_external_ca(self, directory: Option<PathBuf>) -> Self {
-        Self { external_ca_dir: directory, ..self }
+        Self { secret, index, lifetimes: signer.lifetimes, signer, publisher, external_ca_dir }
     }
 
     /// Runs the sync loop. Never returns.

@@ -17,8 +17,7 @@ mod signals;
 use std::{future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::Router;
-use futures::future::OptionFuture;
-use futures::{FutureExt, TryFutureExt};
+use futures::{FutureExt, future::OptionFuture};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Client;
 use operator_diagnosis::{errors::format_error_chain, policy_source::KubePolicySource};
@@ -41,7 +40,7 @@ use self::{
     clients::{
         STARTUP_REQUEST_TIMEOUT, deployment_owner_reference, has_endpoint_slices, with_startup_timeout,
     },
-    readiness::{spawn_certificate_watches, track_leader_gauge, track_readiness},
+    readiness::{track_leader_gauge, track_readiness, watch_certificates},
 };
 use crate::{
     certificates::{
@@ -277,10 +276,10 @@ impl OperatorBuilder {
             SHUTDOWN_READINESS_CHECK,
         ]);
         readiness.set(SHUTDOWN_READINESS_CHECK, true);
-        let process = telemetry::ProcessMetrics::register(registry);
+        let leader_gauge = telemetry::register_replica_metrics(registry);
         let index = Arc::new(Index::with_excluded_namespaces(settings.never_injected_namespaces()));
         index.configure_networks(&args.cluster_networks);
-        controller::metrics::register(registry, &index, &process.leader_gauge);
+        controller::metrics::register(registry, &index, &leader_gauge);
         telemetry::register_watch_metrics(registry, &index.api_health);
         let serving_cert = Arc::new(ServingCert::new()?);
         serving_cert.register_metrics(registry);
@@ -294,7 +293,7 @@ impl OperatorBuilder {
             signer,
             readiness,
             is_leader: leading,
-            leader_gauge: process.leader_gauge,
+            leader_gauge,
             background_tasks: SupervisedTasks::default(),
             leader_tasks: SupervisedTasks::default(),
         })
@@ -382,8 +381,8 @@ impl OperatorBuilder {
             Arc::clone(&self.index),
             Arc::clone(&self.signer),
             secret,
-        )
-        .with_external_ca(self.args.identity_ca_dir.clone());
+            self.args.identity_ca_dir.clone(),
+        );
         self.background_tasks.spawn("the identity CA manager", manager.run(self.is_leader.clone()));
     }
 
@@ -420,7 +419,14 @@ impl OperatorBuilder {
         }
         let names = webhook_object_names(&self.args);
         let watcher = Arc::new(WebhookCertWatcher::default());
-        spawn_certificate_watches(tasks, &self.client, &names, &watcher, &self.serving_cert, &self.readiness);
+        let watches = watch_certificates(
+            self.client.clone(),
+            names.clone(),
+            Arc::clone(&watcher),
+            Arc::clone(&self.serving_cert),
+            self.readiness.clone(),
+        );
+        tasks.spawn("the certificate watches", watches);
         let manager = WebhookCertManager::new(
             self.client.clone(),
             names,

@@ -8,9 +8,7 @@ use operator_injection::index::{AddressBook, Index};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{sync::watch, time::timeout};
 
-use super::{
-    CA_BUNDLE_READINESS_CHECK, CACHES_READINESS_CHECK, CERTIFICATE_READINESS_CHECK, SupervisedTasks,
-};
+use super::{CA_BUNDLE_READINESS_CHECK, CACHES_READINESS_CHECK, CERTIFICATE_READINESS_CHECK};
 use crate::{
     certificates::{ServingCert, WebhookCertWatcher, WebhookObjectNames},
     telemetry::Readiness,
@@ -19,36 +17,26 @@ use crate::{
 /// How long readiness waits for the addresses of a mesh. Admission does not need them.
 const ADDRESS_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) fn spawn_certificate_watches(
-    tasks: &mut SupervisedTasks,
-    client: &Client,
-    names: &WebhookObjectNames,
-    watcher: &Arc<WebhookCertWatcher>,
-    serving_cert: &Arc<ServingCert>,
-    readiness: &Readiness,
+/// Watches the webhook's Secret and configurations, and reports readiness once the API server trusts the CA.
+pub(super) async fn watch_certificates(
+    client: Client,
+    names: WebhookObjectNames,
+    watcher: Arc<WebhookCertWatcher>,
+    serving_cert: Arc<ServingCert>,
+    readiness: Readiness,
 ) {
-    let client_ = client.clone();
-    let names_ = names.clone();
-    let watcher_ = Arc::clone(watcher);
-    let serving_cert_ = Arc::clone(serving_cert);
-    tasks.spawn("the certificate Secret watch", async move {
-        watcher_.watch_secret(client_, &names_, &serving_cert_).await
-    });
-    let client_ = client.clone();
-    let names_ = names.clone();
-    let watcher_ = Arc::clone(watcher);
-    tasks.spawn("the webhook configuration watch", async move {
-        watcher_.watch_configuration(client_, &names_).await
-    });
-    let readiness = readiness.clone();
-    let watcher = Arc::clone(watcher);
-    tasks.spawn("the caBundle readiness task", async move {
+    let report_trust = async {
         watcher.wait_until_trusted().await;
         // Stay ready from here on. If the caBundle is cleared later, the leader repairs it, and making the
         // webhook unready would not help.
         readiness.set(CA_BUNDLE_READINESS_CHECK, true);
         pending().await
-    });
+    };
+    tokio::select! {
+        () = watcher.watch_secret(client.clone(), &names, &serving_cert) => {}
+        () = watcher.watch_configuration(client, &names) => {}
+        () = report_trust => {}
+    }
 }
 
 pub(super) async fn track_readiness(readiness: Readiness, index: Arc<Index>, serving_cert: Arc<ServingCert>) {

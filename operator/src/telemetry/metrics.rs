@@ -30,20 +30,12 @@ crds::metrics! {
         "When edits have no effect: the operator's log has the API server's error";
 }
 
-/// Metrics about the operator process itself.
-#[derive(Debug)]
-pub(crate) struct ProcessMetrics {
-    pub leader_gauge: Gauge,
-}
-
-impl ProcessMetrics {
-    /// Registers the metrics. Call once per process.
-    pub(crate) fn register(registry: &mut Registry) -> Self {
-        let process = Self { leader_gauge: Gauge::default() };
-        BUILD_INFO.register(registry, Info::new([("version", env!("CARGO_PKG_VERSION"))]));
-        LEADING.register(registry, process.leader_gauge.clone());
-        process
-    }
+/// Registers the replica's version and leadership, and returns the gauge that is 1 while it holds the lease.
+pub(crate) fn register_replica_metrics(registry: &mut Registry) -> Gauge {
+    let leader_gauge = Gauge::default();
+    BUILD_INFO.register(registry, Info::new([("version", env!("CARGO_PKG_VERSION"))]));
+    LEADING.register(registry, leader_gauge.clone());
+    leader_gauge
 }
 
 /// Reports the resource kinds with failing watches at scrape time.

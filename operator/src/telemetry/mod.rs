@@ -8,6 +8,6 @@ mod metrics_auth;
 pub(crate) use admin::Readiness;
 pub use admin::router;
 pub use logs::init;
-pub(crate) use metrics::{ProcessMetrics, register_watch_metrics};
 pub use metrics::{metric_groups, metrics_reference};
+pub(crate) use metrics::{register_replica_metrics, register_watch_metrics};
 pub use metrics_auth::authenticated_metrics_router;

@@ -51,7 +51,8 @@ impl IssuerReplica {
             lifetimes,
         )?);
         let secret = (NAMESPACE, CA_SECRET_NAME);
-        let manager = IdentityCaManager::new(client.clone(), Arc::clone(&index), Arc::clone(&signer), secret);
+        let manager =
+            IdentityCaManager::new(client.clone(), Arc::clone(&index), Arc::clone(&signer), secret, None);
         let (leader_tx, leader_rx) = watch::channel(is_leader);
         tasks.spawn(manager.run(leader_rx));
         let metrics = IssuerMetrics::register(&mut Registry::default(), &signer);
@@ -207,10 +208,11 @@ async fn user_provided_ca_replaces_generated_ca() -> anyhow::Result<()> {
         Arc::new(IdentitySigner::new("cluster.local".to_owned(), vec!["identity".to_owned()], lifetimes)?);
     let index = Arc::new(Index::default());
     let secret = "identity-by-user";
-    let manager = IdentityCaManager::new(admin.clone(), index, signer, (NAMESPACE, secret));
+    let external_ca_dir = Some(directory.path().to_owned());
+    let manager = IdentityCaManager::new(admin.clone(), index, signer, (NAMESPACE, secret), external_ca_dir);
     let (_leader_tx, leader_rx) = watch::channel(true);
     let mut tasks = JoinSet::new();
-    tasks.spawn(manager.with_external_ca(Some(directory.path().to_owned())).run(leader_rx));
+    tasks.spawn(manager.run(leader_rx));
     let has_provided_ca = |secret: &Secret| {
         secret
             .data

@@ -53,6 +53,7 @@ pub(crate) fn serve(api_server: &str) -> Result<(), BenchError> {
         Arc::clone(&index),
         Arc::clone(&signer),
         ("sidecar-system", "identity"),
+        None,
     );
     let (_leader_tx, is_leader) = watch::channel(true);
     runtime.spawn(manager.run(is_leader));
