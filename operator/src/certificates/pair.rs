@@ -8,7 +8,10 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, PublicKeyData,
 };
 use sha2::{Digest, Sha256};
-use x509_parser::prelude::{GeneralName, X509Certificate};
+use x509_parser::{
+    certificate::Validity,
+    prelude::{GeneralName, X509Certificate},
+};
 
 /// Maximum time by which `not_before` is backdated to tolerate clock skew.
 const MAX_BACKDATE_SECS: i64 = 300;
@@ -166,14 +169,13 @@ impl CertKeyPair {
     }
 
     fn from_pem(certificate: String, key: &KeyPair) -> Option<Self> {
-        let (window, subject, issuer, names) = parse_cert_fields(&certificate)?;
-        Some(Self {
-            certificate,
+        with_parsed_cert(&certificate, |parsed| Self {
+            certificate: certificate.clone(),
             key: key.serialize_pem(),
-            validity: window,
-            subject,
-            issuer,
-            dns_names: names,
+            validity: validity_of(parsed),
+            subject: parsed.subject().to_string(),
+            issuer: parsed.issuer().to_string(),
+            dns_names: dns_names(parsed),
         })
     }
 }
@@ -195,7 +197,12 @@ pub(crate) fn base_cert_params(validity: ValidityPeriod) -> CertificateParams {
 
 /// Returns the validity period of a PEM certificate.
 pub(super) fn parse_validity(pem: &str) -> Option<ValidityPeriod> {
-    parse_cert_fields(pem).map(|(window, ..)| window)
+    with_parsed_cert(pem, validity_of)
+}
+
+fn validity_of(certificate: &X509Certificate<'_>) -> ValidityPeriod {
+    let Validity { not_before, not_after } = certificate.validity();
+    ValidityPeriod { not_before: not_before.timestamp(), not_after: not_after.timestamp() }
 }
 
 /// Returns an entry of a Secret's data as a string.
@@ -209,19 +216,6 @@ pub(super) fn secret_entry(
 
 fn parse_public_key(pem: &str) -> Option<Vec<u8>> {
     with_parsed_cert(pem, |certificate| certificate.public_key().raw.to_vec())
-}
-
-fn parse_cert_fields(pem: &str) -> Option<(ValidityPeriod, String, String, Vec<String>)> {
-    with_parsed_cert(pem, |certificate| {
-        let validity = certificate.validity();
-        let window = ValidityPeriod {
-            not_before: validity.not_before.timestamp(),
-            not_after: validity.not_after.timestamp(),
-        };
-        let subject = certificate.subject().to_string();
-        let issuer = certificate.issuer().to_string();
-        (window, subject, issuer, dns_names(certificate))
-    })
 }
 
 fn with_parsed_cert<T>(pem: &str, inspect: impl FnOnce(&X509Certificate<'_>) -> T) -> Option<T> {

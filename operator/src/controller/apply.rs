@@ -92,31 +92,22 @@ impl Applier {
         let key = desired.key();
         let digest = desired.digest();
         let observed = index.owned_objects(kind).get(&key).map(|info| info.digest);
+        let record_write = || {
+            let write = LastObjectWrite { policy: policy.clone(), digest, observed_digest: observed };
+            self.last_applied.lock().insert((kind, key.clone()), write)
+        };
         if observed == Some(digest) {
-            self.record_write(
-                kind,
-                &key,
-                LastObjectWrite { policy: policy.clone(), digest, observed_digest: observed },
-            );
+            record_write();
             return Ok(ApplyOutcome::Unchanged);
         }
+        let is_managed = observed.is_some();
         match desired {
-            DesiredObject::ConfigMap(object) => {
-                self.patch_object(kind, &key, &**object, observed.is_some()).await
-            }
-            DesiredObject::Service(object) => {
-                self.patch_object(kind, &key, &**object, observed.is_some()).await
-            }
-            DesiredObject::Role(object) => self.patch_object(kind, &key, &**object, observed.is_some()).await,
-            DesiredObject::RoleBinding(object) => {
-                self.patch_object(kind, &key, &**object, observed.is_some()).await
-            }
+            DesiredObject::ConfigMap(object) => self.patch_object(kind, &key, &**object, is_managed).await,
+            DesiredObject::Service(object) => self.patch_object(kind, &key, &**object, is_managed).await,
+            DesiredObject::Role(object) => self.patch_object(kind, &key, &**object, is_managed).await,
+            DesiredObject::RoleBinding(object) => self.patch_object(kind, &key, &**object, is_managed).await,
         }?;
-        let previous = self.record_write(
-            kind,
-            &key,
-            LastObjectWrite { policy: policy.clone(), digest, observed_digest: observed },
-        );
+        let previous = record_write();
         let repaired = previous
             .is_some_and(|previous| previous.digest == digest && previous.observed_digest != observed);
         Ok(if repaired { ApplyOutcome::Repaired } else { ApplyOutcome::Written })
@@ -153,15 +144,6 @@ impl Applier {
         self.last_applied.lock().retain(|(kind, key), entry| {
             index.policy(&entry.policy).is_some() || index.owned_objects(*kind).get(key).is_some()
         });
-    }
-
-    fn record_write(
-        &self,
-        kind: OwnedKind,
-        key: &ObjectKey,
-        entry: LastObjectWrite,
-    ) -> Option<LastObjectWrite> {
-        self.last_applied.lock().insert((kind, key.clone()), entry)
     }
 
     async fn patch_object<K>(
@@ -260,7 +242,7 @@ mod tests {
         let object = ObjectKey::new("a", "sidecar-data");
         let entry =
             LastObjectWrite { policy: policy.clone(), digest: Digest::default(), observed_digest: None };
-        applier.record_write(OwnedKind::ConfigMap, &object, entry);
+        applier.last_applied.lock().insert((OwnedKind::ConfigMap, object), entry);
         testing::add_policy(&index, "a", "data", "backends: [{addresses: ['10.0.0.1:80']}]");
         applier.prune(&index);
         assert_eq!(applier.last_applied.lock().len(), 1, "a deleted object is to be repaired");

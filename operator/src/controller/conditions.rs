@@ -45,9 +45,7 @@ impl ConditionUpdate {
     pub(super) fn new(status: ConditionStatus, reason: &'static str, message: impl Into<String>) -> Self {
         let mut message = message.into();
         if message.len() > MAX_MESSAGE_LEN {
-            let end =
-                (0..=MAX_MESSAGE_LEN).rev().find(|end| message.is_char_boundary(*end)).unwrap_or_default();
-            message.truncate(end);
+            message.truncate(message.floor_char_boundary(MAX_MESSAGE_LEN));
             message.push_str(" ...");
         }
         Self { status, reason, message }

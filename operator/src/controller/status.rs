@@ -187,9 +187,7 @@ impl StatusWriter {
         mut note: String,
     ) {
         // The API limits the note to 1 KiB.
-        let end =
-            (0..=note.len().min(1024)).rev().find(|end| note.is_char_boundary(*end)).unwrap_or_default();
-        note.truncate(end);
+        note.truncate(note.floor_char_boundary(1024));
         let event = Event {
             type_,
             reason: reason.to_owned(),

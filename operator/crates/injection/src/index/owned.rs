@@ -38,12 +38,7 @@ impl OwnedKind {
 
 impl fmt::Display for OwnedKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::ConfigMap => "ConfigMap",
-            Self::Service => "Service",
-            Self::Role => "Role",
-            Self::RoleBinding => "RoleBinding",
-        })
+        fmt::Debug::fmt(self, f)
     }
 }
 

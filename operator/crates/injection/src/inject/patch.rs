@@ -1,7 +1,7 @@
 //! Builds add-only JSON patches (RFC 6902).
 
 use crds::{json_pointer::escape, names::annotations::SERVICE_ACCOUNT};
-use serde::{Serialize, Serializer, ser::SerializeStruct};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{
@@ -10,21 +10,12 @@ use super::{
 };
 
 /// A JSON Patch `add` operation. No other operation is supported.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(tag = "op", rename = "add")]
 pub struct PatchOperation {
     /// JSON pointer.
     pub path: String,
     pub value: Value,
-}
-
-impl Serialize for PatchOperation {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut operation = serializer.serialize_struct("PatchOperation", 3)?;
-        operation.serialize_field("op", "add")?;
-        operation.serialize_field("path", &self.path)?;
-        operation.serialize_field("value", &self.value)?;
-        operation.end()
-    }
 }
 
 /// Sets annotations, creating the map if the pod has none. An `add` overwrites an existing key, so callers

@@ -26,20 +26,20 @@ const MAX_NODE_SELECTOR_BYTES: usize = 2048;
 pub struct PodProfile {
     /// The pod is in the Guaranteed QoS class. To keep it there, the sidecar's requests must equal its
     /// limits.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) guaranteed: bool,
     /// The pod sets pod-level CPU resources, which the sidecar shares.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) cpu_of_pod: bool,
     /// The pod sets pod-level memory resources, which the sidecar shares.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) memory_of_pod: bool,
     /// A quota rejects containers without a CPU limit.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) needs_cpu_limit: bool,
     /// A container limits its ephemeral storage. The kubelet then caps the whole pod, including its emptyDirs,
     /// at the sum of all containers' limits.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_storage_limit: bool,
     /// Per-container resource range imposed by LimitRanges.
     #[serde(skip_serializing_if = "LimitRange::is_unbounded")]
@@ -47,11 +47,6 @@ pub struct PodProfile {
     /// The pod's `nodeSelector`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) node_selector: BTreeMap<String, String>,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
-fn is_false(flag: &bool) -> bool {
-    !*flag
 }
 
 impl PodProfile {
