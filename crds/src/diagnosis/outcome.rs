@@ -9,6 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::Symptom;
+use crate::settings::is_default;
 
 /// A client that waits this long for response headers may be polling.
 const MIN_LONG_POLL: Duration = Duration::from_secs(15);
@@ -55,19 +56,19 @@ pub struct OutcomeCounts {
     pub refused: u64,
     pub denied: u64,
     /// Included in `client_error`.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub routine_client_error: u64,
     /// Included in `client_error`.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub challenged: u64,
     /// Included in `server_error`.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub generated_server_error: u64,
     /// Included in `abandoned`.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub abandoned_late: u64,
     /// Included in `refused`.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub interrupted: u64,
 }
 
@@ -294,10 +295,6 @@ impl OutcomeCounters {
             .for_each(|outcome| counts.record(outcome, self.0[outcome as usize].load(Relaxed)));
         counts
     }
-}
-
-fn is_zero(count: &u64) -> bool {
-    *count == 0
 }
 
 #[cfg(test)]

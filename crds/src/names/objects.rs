@@ -50,7 +50,7 @@ fn truncate_name(name: String) -> String {
 /// Truncates `name` as needed and appends a hash of `hash_input`.
 fn with_hash_suffix(name: &str, text_to_hash: &str) -> String {
     let digest = Sha256::digest(text_to_hash.as_bytes());
-    let hash: String = digest.iter().take(5).map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(&digest[..5]);
     let head = crate::truncate(name, MAX_NAME_LEN - hash.len() - 1);
     format!("{}-{hash}", head.trim_end_matches(['-', '.']))
 }

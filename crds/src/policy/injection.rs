@@ -10,7 +10,10 @@ use serde::{
 use serde_json::json;
 
 use super::{ForwardProxy, Rollout, secret::SECRET_NAME_PATTERN};
-use crate::units::{Duration, Quantity, ValueError};
+use crate::{
+    settings::is_default,
+    units::{Duration, Quantity, ValueError},
+};
 
 /// Maximum number of pod volumes that the sidecar can mount.
 const MAX_VOLUME_MOUNTS: u32 = 8;
@@ -89,12 +92,12 @@ pub struct Injection {
     /// Action for running pods whose sidecar is outdated. Restart evicts them one at a time, respecting
     /// PodDisruptionBudgets, if their owner will replace them. Restart requires the chart value
     /// `eviction.enabled`. Defaults to `Ignore`.
-    #[serde(skip_serializing_if = "DriftAction::is_ignore")]
+    #[serde(skip_serializing_if = "is_default")]
     pub on_change: DriftAction,
 
     /// Action for opted-in pods that started without a sidecar. Restart works as it does for `onChange`.
     /// Defaults to `Ignore`.
-    #[serde(skip_serializing_if = "DriftAction::is_ignore")]
+    #[serde(skip_serializing_if = "is_default")]
     pub on_missed: DriftAction,
 
     /// Stops the sidecar when the application exits. Jobs require this if `mode` is `Container`. It grants
@@ -243,13 +246,6 @@ pub enum DriftAction {
     #[default]
     Ignore,
     Restart,
-}
-
-impl DriftAction {
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-    fn is_ignore(&self) -> bool {
-        *self == Self::Ignore
-    }
 }
 
 /// Log level of the sidecar.

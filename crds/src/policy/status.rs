@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{PodReplacement, RolloutStatus, replacement};
+use crate::settings::is_default;
 
 /// Condition types, in dependency order, and the reasons that readers of a status act on.
 pub mod conditions {
@@ -108,11 +109,11 @@ pub struct PodCounts {
     pub current: u32,
     /// Pods whose sidecar is unreachable or has not reported yet. They are included in `current` because
     /// their annotations are up to date.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub unknown: u32,
     /// Matched pods whose sidecar container is up to date but is not running the current configuration. See
     /// the Programmed condition.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub behind: u32,
     /// Matched pods whose sidecar differs from that of new pods. Restart them to update.
     pub outdated: u32,
@@ -135,11 +136,6 @@ impl Add for PodCounts {
             missed: self.missed + other.missed,
         }
     }
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_zero(count: &u32) -> bool {
-    *count == 0
 }
 
 #[cfg(test)]

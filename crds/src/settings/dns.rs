@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{is_default, is_zero};
+use super::is_default;
 use crate::units::{DnsName, Duration};
 
 /// A DNS name and the port to use with its addresses.
@@ -20,7 +20,7 @@ pub struct DnsBackend {
     pub host: DnsName,
     /// Port to use with each address. Required for address records; omit it for SRV records, which include a
     /// port.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(min = 1, max = 65535))]
     pub port: u16,
     /// Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a

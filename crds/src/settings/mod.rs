@@ -126,10 +126,6 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-pub(crate) fn is_zero(port: &u16) -> bool {
-    *port == 0
-}
-
 /// Returns views of all listeners in order: HTTP first, then TCP, then UDP.
 pub(crate) fn all_listeners<'a, F: SettingsTypes>(
     http: &'a [HttpListener<F>],

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{
     CaptureFields, ConnectionLog, L4BalanceAlgorithm, L4Site, MAX_SITES, SettingsTypes, TrafficDistribution,
-    check_types, is_default, is_zero, loopback,
+    check_types, is_default, loopback,
 };
 use crate::{
     listener::{ListenerKind, ListenerView},
@@ -53,7 +53,7 @@ pub struct UdpListener<F: SettingsTypes> {
     pub address: ListenAddress,
 
     /// Port to listen on. In a policy, omit it if `service` is set.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(min = 1, max = 65535))]
     pub port: u16,
 

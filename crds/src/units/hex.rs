@@ -24,19 +24,13 @@ impl FromStr for HexBytes {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-        let byte = |pair: &[u8]| match pair {
-            [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
-            _ => None,
-        };
         if text.len() > 2 * MAX_BYTES {
             return Err(ValueError::new(
                 format!("the value is longer than {MAX_BYTES} bytes"),
                 "use a shorter value",
             ));
         }
-        let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
-        bytes.filter(|bytes| !bytes.is_empty()).map(Self).ok_or_else(|| {
+        hex::decode(text).ok().filter(|bytes| !bytes.is_empty()).map(Self).ok_or_else(|| {
             ValueError::new(
                 format!("{text:?} is not valid hex"),
                 "use two hexadecimal digits per byte, as in 0a1b",
@@ -47,7 +41,7 @@ impl FromStr for HexBytes {
 
 impl fmt::Display for HexBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(&self.0))
     }
 }
 

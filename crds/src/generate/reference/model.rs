@@ -4,7 +4,10 @@ use schemars::schema_for;
 use serde_json::Value;
 
 use super::description::{extract_default, to_markdown};
-use crate::units::{ByteSize, Duration, Quantity};
+use crate::{
+    schema_check::array_elements,
+    units::{ByteSize, Duration, Quantity},
+};
 
 /// The prefix of the schema names of built-in Kubernetes types, which the references do not expand.
 const KUBERNETES_TYPE_PREFIX: &str = "io.k8s.";
@@ -50,7 +53,7 @@ impl ObjectType {
 
     fn new(ResolvedSchema { name, schema }: ResolvedSchema<'_>, root: &Value) -> Self {
         let fields = schema["properties"].as_object().into_iter().flatten().map(|(name, property)| {
-            let is_required = array_items(&schema["required"]).any(|required| required == name);
+            let is_required = array_elements(&schema["required"]).any(|required| required == name);
             Field::new(name, property, is_required, root)
         });
         Self {
@@ -146,8 +149,8 @@ fn scalar_type_name(schema: &Value) -> &str {
 
 /// Returns the allowed values. `schemars` lists the variants that have a doc comment under `oneOf`.
 fn enum_values(schema: &Value) -> Vec<String> {
-    let values = array_items(&schema["enum"]).chain(schema.get("const")).filter(|value| !value.is_null());
-    values.map(to_unquoted_string).chain(array_items(&schema["oneOf"]).flat_map(enum_values)).collect()
+    let values = array_elements(&schema["enum"]).chain(schema.get("const")).filter(|value| !value.is_null());
+    values.map(to_unquoted_string).chain(array_elements(&schema["oneOf"]).flat_map(enum_values)).collect()
 }
 
 /// Returns the default of an optional field whose description states none.
@@ -190,7 +193,7 @@ fn describe_list_limits(schema: &Value) -> impl Iterator<Item = String> {
 /// with `opening`.
 fn describe_rules(schema: &Value, opening: &str) -> Vec<String> {
     let mut rules = Vec::new();
-    for rule in array_items(&schema["x-kubernetes-validations"]) {
+    for rule in array_elements(&schema["x-kubernetes-validations"]) {
         let condition = to_unquoted_string(&rule["refusedIf"]);
         let text = match condition.strip_prefix("not ") {
             Some(requirement) => format!("{opening} unless {requirement}."),
@@ -201,10 +204,6 @@ fn describe_rules(schema: &Value, opening: &str) -> Vec<String> {
         }
     }
     rules
-}
-
-fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 fn to_unquoted_string(value: &Value) -> String {
