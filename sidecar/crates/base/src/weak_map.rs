@@ -35,6 +35,12 @@ impl<K: Eq + Hash, V> WeakMap<K, V> {
         Ok(value)
     }
 
+    /// Like [`Self::get_or_try_insert_with`], for a `create` that cannot fail.
+    pub fn get_or_insert_with(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
+        let Ok(value) = self.get_or_try_insert_with(key, || Ok::<_, std::convert::Infallible>(create()));
+        value
+    }
+
     /// Returns the values that are still in use.
     pub fn live_values(&self) -> Vec<Arc<V>> {
         self.lock().values().filter_map(Weak::upgrade).collect()

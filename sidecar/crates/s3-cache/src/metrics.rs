@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     fmt,
     sync::{
         Arc,
@@ -241,10 +240,7 @@ impl CacheStoreMetrics {
 
     /// Returns the counters for a cache's store, creating them if necessary.
     pub(super) fn stats_for(&self, store: String) -> Arc<StoreStats> {
-        let new_stats =
-            || Ok::<_, Infallible>(StoreStats { store_name: store.clone(), ..StoreStats::default() });
-        let Ok(stats) = self.0.get_or_try_insert_with(store.clone(), new_stats);
-        stats
+        self.0.get_or_insert_with(store.clone(), || StoreStats { store_name: store, ..StoreStats::default() })
     }
 
     fn live_stores(&self) -> BTreeMap<String, Arc<StoreStats>> {

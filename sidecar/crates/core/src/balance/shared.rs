@@ -1,11 +1,8 @@
 //! State that all backends of a listener share: their limits, and the signals to the balancer task.
 
-use std::{
-    convert::Infallible,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
 };
 
 use sidecar_base::weak_map::WeakMap;
@@ -88,9 +85,7 @@ impl SharedBalancerState {
     }
 
     pub(super) fn round_robin_counter(&self, site: &Arc<str>) -> Arc<AtomicUsize> {
-        let create = || Ok::<_, Infallible>(AtomicUsize::new(0));
-        let Ok(counter) = self.round_robin_counters.get_or_try_insert_with(Arc::clone(site), create);
-        counter
+        self.round_robin_counters.get_or_insert_with(Arc::clone(site), AtomicUsize::default)
     }
 
     pub(super) fn failure_threshold(&self) -> u32 {

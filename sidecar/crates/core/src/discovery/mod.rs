@@ -16,7 +16,7 @@ pub mod service;
 #[cfg(test)]
 mod tests;
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use crds::{
     config::{
@@ -177,7 +177,9 @@ impl Discovery {
         let mut subscriptions = Vec::new();
         let mut first_service = None;
         let user = if mesh_service.is_some() { SourceUser::Mesh } else { SourceUser::Configuration };
-        let watch = |key| self.get_or_start_watch(key, user);
+        let watch = |key: SourceKey| {
+            self.subscriptions.get_or_insert_with((key.clone(), user), || self.start_watch(&key, user))
+        };
         for WeightedSource { source, weight } in sources {
             match source {
                 BackendSource::Addresses(patterns) => {
@@ -226,12 +228,6 @@ impl Discovery {
         merge::spawn_merger(static_sets, subscriptions, base, &self.tasks)
     }
 
-    fn get_or_start_watch(&self, source_key: SourceKey, user: SourceUser) -> Arc<SourceSubscription> {
-        let open = || Ok::<_, Infallible>(self.start_watch(&source_key, user));
-        let Ok(subscription) = self.subscriptions.get_or_try_insert_with((source_key.clone(), user), open);
-        subscription
-    }
-
     fn start_watch(&self, source_key: &SourceKey, user: SourceUser) -> SourceSubscription {
         let key = source_key.persisted_set_key();
         let initial =
@@ -255,7 +251,7 @@ impl Discovery {
                 let cluster = self.cluster.clone();
                 let locality = self.locality.clone();
                 let tunnels = self.tunnels.clone().filter(|_| user == SourceUser::Mesh);
-                self.tasks.spawn(run_until_stopped(stop.clone(), async move {
+                self.tasks.spawn(stop.clone().run_until_cancelled_owned(async move {
                     let fallback =
                         service::ServiceFallback::new(&service, resolver.as_ref(), &publisher, outage_sender);
                     let (cluster, service, locality, publisher, fallback) =
@@ -277,7 +273,7 @@ impl Discovery {
                     }
                 }))
             }
-            SourceKey::Dns(dns) => self.tasks.spawn(run_until_stopped(stop.clone(), async move {
+            SourceKey::Dns(dns) => self.tasks.spawn(stop.clone().run_until_cancelled_owned(async move {
                 dns::watch_dns_name(resolver.as_ref(), &dns, &publisher).await;
             })),
         };
@@ -338,10 +334,6 @@ impl SourceKey {
             Self::Dns(DnsBackend { host, .. }) => host.as_str().trim_end_matches('.').to_owned(),
         }
     }
-}
-
-async fn run_until_stopped(stop: CancellationToken, work: impl Future<Output = ()>) {
-    let _ = stop.run_until_cancelled_owned(work).await;
 }
 
 /// The single writer of a source's backend set.

@@ -2,7 +2,7 @@
 //!
 //! A request is never repeated while the application may still be processing it, even if more files change.
 
-use std::{convert::Infallible, mem, pin::pin, sync::Arc, time::Duration};
+use std::{mem, pin::pin, sync::Arc, time::Duration};
 
 use crds::config::{FileSource, Reload};
 use sidecar_base::weak_map::WeakMap;
@@ -82,9 +82,9 @@ impl ApplicationRegistry {
             let notifier =
                 ReloadNotifier { reload, http, changes, pending: Vec::new(), notify_at: Instant::now() };
             let notifier = AbortOnDropHandle::new(tokio::spawn(notifier.run()));
-            Ok::<_, Infallible>(Application { changes: sender, _notifier: notifier })
+            Application { changes: sender, _notifier: notifier }
         };
-        self.by_reload_config.get_or_try_insert_with(reload.clone(), start).ok()
+        Some(self.by_reload_config.get_or_insert_with(reload.clone(), start))
     }
 
     /// Returns the applications whose notifier task is still running.

@@ -1,6 +1,6 @@
 //! Picks a backend in a site with session affinity.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use super::{BackendPicker, SiteTiers};
 use crate::balance::{
@@ -21,9 +21,7 @@ pub(super) struct SiteAffinity {
 impl SiteAffinity {
     /// Creates the affinity state for a site, reusing the session of the previous picker if there is one.
     pub(super) fn for_site(site: &Arc<str>, timeout: Duration, shared: &SharedBalancerState) -> Self {
-        let Ok(session) = shared
-            .affinity_sessions
-            .get_or_try_insert_with(Arc::clone(site), || Ok::<_, Infallible>(AffinitySession::new()));
+        let session = shared.affinity_sessions.get_or_insert_with(Arc::clone(site), AffinitySession::new);
         Self { session, timeout }
     }
 
