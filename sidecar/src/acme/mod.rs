@@ -36,7 +36,7 @@ use error::AcmeError;
 use fingerprint::fingerprint;
 use history::OrderHistory;
 use order::{CertificateOrder, ChallengeResponders};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use rustls::{client::verify_server_name, pki_types::ServerName, server::ParsedCertificate};
 use sidecar_base::{
@@ -153,7 +153,7 @@ impl CertificateManager {
                 });
             }
         }
-        self.lock_statuses().retain(|name, _| hosts.iter().any(|host| host.name.as_str() == *name));
+        self.0.status_by_host.lock().retain(|name, _| hosts.iter().any(|host| host.name.as_str() == *name));
         self.0.hosts.send_if_modified(|current| {
             *current != hosts && {
                 *current = hosts;
@@ -172,7 +172,7 @@ impl CertificateManager {
                 ..problem.into_status(Code::CertificateUnavailable, format!("host {name}"))
             })
         };
-        self.lock_statuses().iter().filter_map(describe).collect()
+        self.0.status_by_host.lock().iter().filter_map(describe).collect()
     }
 
     /// Orders and renews certificates until the future is dropped.
@@ -257,7 +257,9 @@ impl CertificateManager {
         let Some(LockedHostState { certificate, mut history, lock: _lock }) = storage.lock_and_load().await?
         else {
             return Ok(self
-                .lock_statuses()
+                .0
+                .status_by_host
+                .lock()
                 .get(host.name.as_str())
                 .and_then(|status| status.problem.clone()));
         };
@@ -270,7 +272,7 @@ impl CertificateManager {
                 .map(|(error, next)| storage.append_retry_hints(error, next, has_other_issuer))
         };
         let validity = certificate.as_ref().map(|certificate| certificate.validity);
-        self.lock_statuses().entry(host.name.as_str().to_owned()).or_default().expires_at =
+        self.0.status_by_host.lock().entry(host.name.as_str().to_owned()).or_default().expires_at =
             validity.map_or(0, |(_, not_after)| not_after);
         if failure(&history).is_some() {
             let stored = history.clone();
@@ -422,16 +424,12 @@ impl CertificateManager {
 
     /// Records the problem of a host, or clears it. A problem is logged only when it changes.
     fn record_host_problem(&self, host: &str, problem: Option<Problem>) {
-        let mut statuses = self.lock_statuses();
+        let mut statuses = self.0.status_by_host.lock();
         let status = statuses.entry(host.to_owned()).or_default();
         if let Some(problem) = problem.as_ref().filter(|_| status.problem != problem) {
             tracing::error!(host, "failed to obtain certificate: {problem}");
         }
         status.problem = problem;
-    }
-
-    fn lock_statuses(&self) -> MutexGuard<'_, BTreeMap<String, HostStatus>> {
-        self.0.status_by_host.lock()
     }
 }
 

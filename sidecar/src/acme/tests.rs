@@ -454,7 +454,7 @@ async fn removing_host_clears_its_problem() {
         "fix it",
     );
     assert_eq!(manager.problems(), [expected]);
-    manager.lock_statuses().get_mut("b.test").unwrap().expires_at = i64::MAX;
+    manager.0.status_by_host.lock().get_mut("b.test").unwrap().expires_at = i64::MAX;
     assert_eq!(manager.problems()[0].severity, Severity::Warning, "the previous certificate is still valid");
 }
 

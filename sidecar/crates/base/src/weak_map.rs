@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 pub struct WeakMap<K, V>(Mutex<HashMap<K, Weak<V>>>);
@@ -25,7 +25,7 @@ impl<K: Eq + Hash, V> WeakMap<K, V> {
         key: K,
         create: impl FnOnce() -> Result<V, E>,
     ) -> Result<Arc<V>, E> {
-        let mut values = self.lock();
+        let mut values = self.0.lock();
         if let Some(value) = values.get(&key).and_then(Weak::upgrade) {
             return Ok(value);
         }
@@ -43,11 +43,7 @@ impl<K: Eq + Hash, V> WeakMap<K, V> {
 
     /// Returns the values that are still in use.
     pub fn live_values(&self) -> Vec<Arc<V>> {
-        self.lock().values().filter_map(Weak::upgrade).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<K, Weak<V>>> {
-        self.0.lock()
+        self.0.lock().values().filter_map(Weak::upgrade).collect()
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Notify;
 
@@ -82,7 +82,7 @@ impl FdQuota {
     /// Returns a quota for another worker. It shares this quota's budget and starts with no permits.
     pub fn for_worker(&self) -> Self {
         let usage = Arc::<WorkerUsage>::default();
-        let mut workers = self.budget.lock_workers();
+        let mut workers = self.budget.workers.lock();
         workers.retain(|worker| worker.strong_count() > 0);
         workers.push(Arc::downgrade(&usage));
         Self { budget: Arc::clone(&self.budget), usage }
@@ -142,10 +142,6 @@ impl FdQuota {
 }
 
 impl FdBudget {
-    fn lock_workers(&self) -> MutexGuard<'_, Vec<Weak<WorkerUsage>>> {
-        self.workers.lock()
-    }
-
     fn in_use(&self) -> usize {
         self.in_use.load(Ordering::Relaxed)
     }
@@ -155,7 +151,8 @@ impl FdBudget {
         &self,
         filter: impl Fn(&Arc<WorkerUsage>) -> bool,
     ) -> Option<Arc<WorkerUsage>> {
-        self.lock_workers()
+        self.workers
+            .lock()
             .iter()
             .filter_map(Weak::upgrade)
             .filter(filter)

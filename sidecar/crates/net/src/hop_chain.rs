@@ -19,7 +19,7 @@ use std::{
 };
 
 use crds::units::Address;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 
 use super::ListenerEndpoint;
 
@@ -112,7 +112,7 @@ impl HopChain {
         }
         // Increment the count before connecting. The accepting side skips the lookup while the count is 0,
         // and this makes it wait for the lock until the source is registered.
-        let mut sources = lock_sources();
+        let mut sources = HOPS_BY_CONNECTION_SOURCE.lock();
         REGISTERED_SOURCE_COUNT.store(sources.len() + 1, Ordering::SeqCst);
         let source = connect().and_then(|()| source());
         if let Ok(source) = &source {
@@ -133,7 +133,7 @@ impl HopChain {
             return SourceRegistrationGuard(None);
         }
         let source = ConnectionSource::Udp(to_canonical_address(from), to.port());
-        let mut sources = lock_sources();
+        let mut sources = HOPS_BY_CONNECTION_SOURCE.lock();
         sources.insert(source.clone(), Arc::clone(self));
         REGISTERED_SOURCE_COUNT.store(sources.len(), Ordering::SeqCst);
         SourceRegistrationGuard(Some(source))
@@ -144,7 +144,10 @@ impl HopChain {
         if REGISTERED_SOURCE_COUNT.load(Ordering::SeqCst) == 0 {
             return None;
         }
-        lock_sources().get(&ConnectionSource::Udp(to_canonical_address(from), port)).cloned()
+        HOPS_BY_CONNECTION_SOURCE
+            .lock()
+            .get(&ConnectionSource::Udp(to_canonical_address(from), port))
+            .cloned()
     }
 
     /// Removes and returns the hop chain that was registered for a TCP connection from `from` to `port`. Call
@@ -160,7 +163,7 @@ impl HopChain {
             return None;
         }
         let source = source()?;
-        let mut sources = lock_sources();
+        let mut sources = HOPS_BY_CONNECTION_SOURCE.lock();
         let chain = sources.remove(&source);
         REGISTERED_SOURCE_COUNT.store(sources.len(), Ordering::SeqCst);
         chain
@@ -184,7 +187,7 @@ impl SourceRegistrationGuard {
 impl Drop for SourceRegistrationGuard {
     fn drop(&mut self) {
         if let Some(source) = self.0.take() {
-            let mut sources = lock_sources();
+            let mut sources = HOPS_BY_CONNECTION_SOURCE.lock();
             sources.remove(&source);
             REGISTERED_SOURCE_COUNT.store(sources.len(), Ordering::SeqCst);
         }
@@ -195,10 +198,6 @@ pub(super) fn is_local_listener(address: &Address, is_udp: bool) -> bool {
     let listeners = LISTENERS.read();
     let mut open = listeners.iter().filter_map(Weak::upgrade);
     open.any(|chain| chain.listener.is_udp == is_udp && chain.listener.is_reachable_at(address))
-}
-
-fn lock_sources() -> MutexGuard<'static, BTreeMap<ConnectionSource, Arc<HopChain>>> {
-    HOPS_BY_CONNECTION_SOURCE.lock()
 }
 
 /// Converts an IPv4-mapped IPv6 address to IPv4, so that both sides see the same address.

@@ -7,7 +7,7 @@
 use std::{collections::HashMap, fmt, sync::Arc};
 
 use kube::{Resource, runtime::watcher::Event};
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 /// The namespace and name of an object. The namespace is empty for cluster-scoped objects.
@@ -87,13 +87,14 @@ impl<T: PartialEq> WatchCache<T> {
     ) -> Vec<CacheChange<T>> {
         match event {
             Event::Init => {
-                self.write().relist_buffer = ObjectsByNamespace::new();
+                self.inner.write().relist_buffer = ObjectsByNamespace::new();
                 Vec::new()
             }
             Event::InitApply(object) => {
                 let key = ObjectKey::from_object(&object);
                 if let Some(value) = parse(object) {
-                    self.write()
+                    self.inner
+                        .write()
                         .relist_buffer
                         .entry(key.namespace)
                         .or_default()
@@ -116,7 +117,7 @@ impl<T: PartialEq> WatchCache<T> {
 
     /// Sets an entry, or removes it if `value` is `None`. Returns the change, if any.
     pub fn set(&self, key: ObjectKey, value: Option<T>) -> Option<CacheChange<T>> {
-        let mut inner = self.write();
+        let mut inner = self.inner.write();
         let after = value.map(Arc::new);
         let before = match &after {
             Some(value) => inner
@@ -132,7 +133,7 @@ impl<T: PartialEq> WatchCache<T> {
     }
 
     fn finish_relist(&self) -> Vec<CacheChange<T>> {
-        let mut inner = self.write();
+        let mut inner = self.inner.write();
         let after = std::mem::take(&mut inner.relist_buffer);
         let mut before = std::mem::replace(&mut inner.objects, after);
         let mut changes = Vec::new();
@@ -175,35 +176,36 @@ impl<T> CacheInner<T> {
 
 impl<T> WatchCache<T> {
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<T>> {
-        self.read().objects.get(&key.namespace)?.get(&key.name).cloned()
+        self.inner.read().objects.get(&key.namespace)?.get(&key.name).cloned()
     }
 
     /// Returns a number that changes whenever an entry in the namespace does, or 0 if the namespace is empty.
     pub(crate) fn revision(&self, namespace: &str) -> u64 {
-        self.read().revisions.get(namespace).copied().unwrap_or_default()
+        self.inner.read().revisions.get(namespace).copied().unwrap_or_default()
     }
 
     /// Returns the non-empty namespaces, in arbitrary order.
     pub fn namespaces(&self) -> Vec<String> {
-        self.read().objects.keys().cloned().collect()
+        self.inner.read().objects.keys().cloned().collect()
     }
 
     pub fn has_any_in(&self, namespace: &str) -> bool {
-        self.read().objects.contains_key(namespace)
+        self.inner.read().objects.contains_key(namespace)
     }
 
     pub(crate) fn count_in(&self, namespace: &str) -> usize {
-        self.read().objects.get(namespace).map_or(0, HashMap::len)
+        self.inner.read().objects.get(namespace).map_or(0, HashMap::len)
     }
 
     /// Returns `true` if any entry in any namespace satisfies `predicate`.
     pub fn any(&self, predicate: impl Fn(&T) -> bool) -> bool {
-        self.read().objects.values().flat_map(HashMap::values).any(|value| predicate(value))
+        self.inner.read().objects.values().flat_map(HashMap::values).any(|value| predicate(value))
     }
 
     /// Returns all values in a namespace, in arbitrary order.
     pub fn values_in(&self, namespace: &str) -> Vec<Arc<T>> {
-        self.read()
+        self.inner
+            .read()
             .objects
             .get(namespace)
             .map(|objects| objects.values().cloned().collect())
@@ -212,7 +214,7 @@ impl<T> WatchCache<T> {
 
     /// Returns all names and values in a namespace, in arbitrary order.
     pub fn entries_in(&self, namespace: &str) -> Vec<(String, Arc<T>)> {
-        let inner = self.read();
+        let inner = self.inner.read();
         let objects = inner.objects.get(namespace).into_iter().flatten();
         objects.map(|(name, value)| (name.clone(), Arc::clone(value))).collect()
     }
@@ -225,7 +227,7 @@ impl<T> WatchCache<T> {
     /// Like [`Self::entries`], but copies only the entries that satisfy `predicate`. The cache is locked in the
     /// meantime, so `predicate` must not use it.
     pub fn entries_where(&self, predicate: impl Fn(&T) -> bool) -> Vec<(ObjectKey, Arc<T>)> {
-        let inner = self.read();
+        let inner = self.inner.read();
         inner
             .objects
             .iter()
@@ -245,14 +247,6 @@ impl<T> WatchCache<T> {
     pub async fn wait_until_synced(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.synced.subscribe().wait_for(|synced| *synced).await;
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, CacheInner<T>> {
-        self.inner.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, CacheInner<T>> {
-        self.inner.write()
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use http::{HeaderMap, HeaderValue, Method, header};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use sidecar_base::{
     problem::Problem,
     watched_file::{FileContent, WatchedFile, sha256_digest},
@@ -138,7 +138,7 @@ impl JwksSource {
     }
 
     fn is_fetch_imminent(&self) -> bool {
-        let schedule = self.lock_schedule();
+        let schedule = self.schedule.lock();
         let in_cooldown = schedule.last_refetch.is_some_and(|last| Instant::now() < last + REFETCH_COOLDOWN);
         matches!(self.location, KeyLocation::Url(_)) && (schedule.fetching || !in_cooldown)
     }
@@ -152,7 +152,7 @@ impl JwksSource {
     }
 
     pub(super) fn try_start_fetch(&self, now: Instant) -> bool {
-        let mut schedule = self.lock_schedule();
+        let mut schedule = self.schedule.lock();
         let due = schedule.next_fetch.is_none_or(|next| next <= now);
         let in_cooldown = schedule.last_refetch.is_some_and(|last| now < last + REFETCH_COOLDOWN);
         let requested = self.refetch_requested.load(Ordering::Relaxed) && !in_cooldown;
@@ -183,7 +183,7 @@ impl JwksSource {
                 Problem::new(format!("failed to fetch key set from {}: {error}", remote.url()), "")
             })
             .and_then(|bytes| Ok((sha256_digest(&bytes), KeySet::parse(remote.url(), &bytes)?)));
-        let mut schedule = self.lock_schedule();
+        let mut schedule = self.schedule.lock();
         schedule.fetching = false;
         let delay = match result {
             Ok((digest, keys)) => {
@@ -249,10 +249,6 @@ impl JwksSource {
             KeyLocation::Url(remote) => remote.url().to_owned(),
         }
     }
-
-    fn lock_schedule(&self) -> MutexGuard<'_, FetchSchedule> {
-        self.schedule.lock()
-    }
 }
 
 /// Decrements the waiter count on drop.
@@ -292,7 +288,7 @@ mod tests {
         let key_sets = JwksRegistry::default();
         let source = key_sets.load(&jwks).unwrap();
         let finish = || {
-            let mut schedule = source.lock_schedule();
+            let mut schedule = source.schedule.lock();
             (schedule.fetching, schedule.next_fetch) =
                 (false, Some(Instant::now() + source.refresh_interval));
         };

@@ -9,7 +9,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 /// How long requests wait for a refresh. After that they use the old session until the outcome arrives.
@@ -63,7 +63,7 @@ impl RefreshCache {
         session_id: &str,
         start: impl FnOnce() -> BoxFuture<'static, Arc<RefreshOutcome>>,
     ) -> SessionRefresh {
-        let mut cache = self.lock();
+        let mut cache = self.0.lock();
         let previous = cache.get(session_id);
         if let Some(entry) = previous.filter(|entry| entry.is_fresh()) {
             return entry.refresh.clone();
@@ -84,7 +84,7 @@ impl RefreshCache {
 
     /// Records that the browser has the refreshed session, so the entry for the old cookie can expire soon.
     pub(super) fn mark_delivered(&self, session_id: &str) {
-        if let Some(entry) = self.lock().get_mut(session_id) {
+        if let Some(entry) = self.0.lock().get_mut(session_id) {
             entry.delivered_at.get_or_insert_with(Instant::now);
         }
     }
@@ -92,14 +92,10 @@ impl RefreshCache {
     /// Removes a session's cached refresh result unless the refresh is recent. The next request with that
     /// session then starts a new refresh.
     pub(super) fn evict_unless_recent(&self, session_id: &str) {
-        let mut cache = self.lock();
+        let mut cache = self.0.lock();
         if cache.get(session_id).is_some_and(|entry| !entry.refresh.is_recent()) {
             cache.remove(session_id);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, RefreshEntry>> {
-        self.0.lock()
     }
 }
 

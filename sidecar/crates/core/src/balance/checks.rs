@@ -11,7 +11,7 @@ use std::{
 
 use crds::{config::BackendProtocol, mesh::EdgeProtocol, units::Address};
 use http::StatusCode;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use sidecar_net::{
     ConnectTarget,
     mesh::{TunnelRoute, TunnelTarget, is_denial},
@@ -83,7 +83,7 @@ impl HealthChecks {
             subscription_id: id,
             observers: observers.clone(),
         };
-        let mut running = lock_registry(&self.registry);
+        let mut running = self.registry.lock();
         let checks = running.entry(key.address.clone()).or_default();
         let existing =
             checks.iter().filter(|(other, _)| *other == key).find_map(|(_, check)| check.upgrade());
@@ -267,7 +267,7 @@ impl Drop for CheckSubscription {
 impl Drop for RunningCheck {
     fn drop(&mut self) {
         let Some(registry) = self.registry.upgrade() else { return };
-        let mut running = lock_registry(&registry);
+        let mut running = registry.lock();
         if let Some(checks) = running.get_mut(&self.address) {
             checks.retain(|(_, check)| check.strong_count() > 0);
             if checks.is_empty() {
@@ -275,10 +275,6 @@ impl Drop for RunningCheck {
             }
         }
     }
-}
-
-fn lock_registry(running: &CheckRegistry) -> MutexGuard<'_, ChecksByAddress> {
-    running.lock()
 }
 
 #[cfg(test)]
@@ -350,10 +346,10 @@ mod tests {
         let other = balancer(&checks, "other", &address, "{interval: 2h, path: /}");
         serve_check().await;
         wait_until_up(&other).await;
-        assert_eq!(lock_registry(&checks.registry)[&address].len(), 2);
+        assert_eq!(checks.registry.lock()[&address].len(), 2);
         drop((first, second, other));
         let stopped = async {
-            while !lock_registry(&checks.registry).is_empty() {
+            while !checks.registry.lock().is_empty() {
                 tokio::task::yield_now().await;
             }
         };

@@ -11,7 +11,7 @@ use std::{
 
 use crds::units::Address;
 use http::StatusCode;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::watcher::{CheckObservers, HealthCheckEvent, HealthReport, HealthVerdict};
@@ -87,13 +87,13 @@ pub(super) fn last_check_sequence() -> u64 {
 impl CheckSubscribers {
     /// Adds a subscriber and returns the latest verdict, if there is one.
     pub(super) fn add(&self, subscriber: CheckSubscriber) -> Option<HealthVerdict> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         state.subscribers.push(Arc::new(subscriber));
         state.last_verdict.clone()
     }
 
     pub(super) fn remove(&self, subscription_id: u64) {
-        self.lock_state().subscribers.retain(|subscriber| subscriber.subscription_id != subscription_id);
+        self.state.lock().subscribers.retain(|subscriber| subscriber.subscription_id != subscription_id);
     }
 
     /// Returns the handle with which backends trigger an immediate check.
@@ -115,7 +115,7 @@ impl CheckSubscribers {
     }
 
     pub(super) fn any_backend_has_connect_failure(&self) -> bool {
-        self.lock_state().subscribers.iter().any(|subscriber| subscriber.backend.has_recent_connect_failure())
+        self.state.lock().subscribers.iter().any(|subscriber| subscriber.backend.has_recent_connect_failure())
     }
 
     pub(super) fn clear_connect_failures(&self) {
@@ -146,7 +146,7 @@ impl CheckSubscribers {
     /// Sends a verdict to all subscribers. Waits while a listener's report queue is full.
     pub(super) async fn report(&self, verdict: HealthVerdict) {
         let subscribers = {
-            let mut state = self.lock_state();
+            let mut state = self.state.lock();
             state.last_verdict = Some(verdict.clone());
             state.subscribers.clone()
         };
@@ -162,10 +162,6 @@ impl CheckSubscribers {
     }
 
     fn for_each_subscriber(&self, action: impl FnMut(&Arc<CheckSubscriber>)) {
-        self.lock_state().subscribers.iter().for_each(action);
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, CheckState> {
-        self.state.lock()
+        self.state.lock().subscribers.iter().for_each(action);
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crds::diagnosis::{Code, SidecarProblem};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use sidecar_net::ListenerEndpoint;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
@@ -99,7 +99,7 @@ impl LoopFilter {
 
     /// Describes the listeners that have no backends because all of them would loop back.
     pub(super) fn problems(&self) -> Vec<SidecarProblem> {
-        self.lock_sets().entries.iter().filter_map(|set| set.problem.clone()).collect()
+        self.0.sets.lock().entries.iter().filter_map(|set| set.problem.clone()).collect()
     }
 
     fn register(&self, listener: &ListenerEndpoint, discovered: &BackendSetReceiver) -> SetRegistration {
@@ -120,17 +120,13 @@ impl LoopFilter {
 
     /// Applies `change`, discards the cached graph and notifies all filter tasks.
     fn modify_sets(&self, change: impl FnOnce(&mut RegisteredSets)) {
-        let mut sets = self.lock_sets();
+        let mut sets = self.0.sets.lock();
         let before = sets.entries.len();
         change(&mut sets);
         sets.graph = None;
         let listeners_changed = sets.entries.len() != before;
         drop(sets);
         self.0.sets_changed.send_modify(|changes| *changes += u64::from(listeners_changed));
-    }
-
-    fn lock_sets(&self) -> MutexGuard<'_, RegisteredSets> {
-        self.0.sets.lock()
     }
 }
 
@@ -153,7 +149,7 @@ impl SetRegistration {
         listener: &ListenerEndpoint,
         discovered: &Arc<BackendSet>,
     ) -> (Arc<BackendSet>, bool) {
-        let mut sets = self.filter.lock_sets();
+        let mut sets = self.filter.0.sets.lock();
         let mut addresses = discovered.endpoints.iter().flat_map(Endpoint::addresses);
         let targets_listeners =
             addresses.any(|address| sets.listeners.listeners_at(address, listener.is_udp).next().is_some());

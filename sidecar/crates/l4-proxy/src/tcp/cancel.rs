@@ -15,7 +15,7 @@ use std::{
 };
 
 use crds::mesh::EdgeProtocol;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use sidecar_core::balance::Backend;
 use sidecar_net as net;
 use sidecar_net::postgres::{CancelKey, CancelKeyScanner, SSL_REJECTED};
@@ -67,7 +67,7 @@ pub(super) struct BackendKeyObserver {
 impl CancelKeys {
     /// Returns the backend that issued `key`.
     pub(super) fn backend_for_key(&self, key: &CancelKey) -> Option<Arc<Backend<BackendCounters>>> {
-        self.lock_table().owners.get(key).map(|issuer| Arc::clone(&issuer.backend))
+        self.table.lock().owners.get(key).map(|issuer| Arc::clone(&issuer.backend))
     }
 
     /// Records a server's response to an SSLRequest.
@@ -85,7 +85,7 @@ impl CancelKeys {
         key: CancelKey,
         backend: Arc<Backend<BackendCounters>>,
     ) -> Option<CancelKeyGuard> {
-        let mut table = self.lock_table();
+        let mut table = self.table.lock();
         if table.owners.len() >= MAX_CANCEL_KEYS {
             return None;
         }
@@ -95,15 +95,11 @@ impl CancelKeys {
         drop(table);
         Some(CancelKeyGuard { keys: Arc::clone(self), key, registration_id: id })
     }
-
-    fn lock_table(&self) -> MutexGuard<'_, CancelKeyTable> {
-        self.table.lock()
-    }
 }
 
 impl Drop for CancelKeyGuard {
     fn drop(&mut self) {
-        let mut table = self.keys.lock_table();
+        let mut table = self.keys.table.lock();
         if table.owners.get(&self.key).is_some_and(|issuer| issuer.registration_id == self.registration_id) {
             table.owners.remove(&self.key);
         }

@@ -4,7 +4,7 @@
 use std::{collections::HashMap, mem, sync::Arc};
 
 use crds::config::TcpListener;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use sidecar_core::balance::{
     BackendInfo, BackendList, BackendPicker, Balancer, BalancerConfig, HealthChecks, SiteInput,
 };
@@ -73,7 +73,7 @@ impl SniRouteManager {
         sites: Vec<SiteInput>,
         deadline: Instant,
     ) {
-        let mut states = self.lock_route_states();
+        let mut states = self.states.lock();
         let mut previous = mem::take(&mut *states);
         let mut entries = Vec::new();
         for site in sites {
@@ -111,8 +111,7 @@ impl SniRouteManager {
         &self,
         default_synced: watch::Receiver<bool>,
     ) -> watch::Receiver<bool> {
-        let mut flags: Vec<_> =
-            self.lock_route_states().values().map(|item| item.balancer.synced()).collect();
+        let mut flags: Vec<_> = self.states.lock().values().map(|item| item.balancer.synced()).collect();
         if flags.is_empty() {
             return default_synced;
         }
@@ -138,9 +137,5 @@ impl SniRouteManager {
             });
         }
         receiver
-    }
-
-    fn lock_route_states(&self) -> MutexGuard<'_, HashMap<String, RouteState>> {
-        self.states.lock()
     }
 }

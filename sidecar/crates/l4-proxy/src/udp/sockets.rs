@@ -9,7 +9,7 @@ use std::{
 };
 
 use crds::units::Address;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use sidecar_net::{HandoverGuard, memory::BUDGET, options};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
@@ -117,7 +117,7 @@ impl ListeningSockets {
             sockets,
             listeners_releasing_address: Mutex::default(),
         });
-        let mut all = lock_open_listeners();
+        let mut all = OPEN_LISTENERS.lock();
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&this));
         Ok(this)
@@ -129,7 +129,7 @@ impl ListeningSockets {
     pub(super) fn begin_address_handover(&self) -> SuccessorListeners {
         let overlaps = |other: &Arc<Self>| other.address.conflicts_with(&self.address);
         let listening: Vec<Arc<Self>> =
-            lock_open_listeners().iter().filter_map(Weak::upgrade).filter(overlaps).collect();
+            OPEN_LISTENERS.lock().iter().filter_map(Weak::upgrade).filter(overlaps).collect();
         listening.iter().for_each(|other| other.set_address_reuse(true));
         let newer = listening.iter().skip_while(|other| !std::ptr::eq(&***other, self)).skip(1);
         SuccessorListeners(newer.map(Arc::downgrade).collect())
@@ -163,10 +163,6 @@ impl Drop for SuccessorListeners {
     fn drop(&mut self) {
         self.0.iter().filter_map(Weak::upgrade).for_each(|listening| listening.set_address_reuse(false));
     }
-}
-
-fn lock_open_listeners() -> MutexGuard<'static, Vec<Weak<ListeningSockets>>> {
-    OPEN_LISTENERS.lock()
 }
 
 /// Opens a socket on the listener's address that is connected to one client, whose datagrams then bypass the

@@ -12,7 +12,7 @@ use crds::{
     config::{BackendTls, KvCertificate, ListenerTls},
     diagnosis::SidecarProblem,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, NoLabelSet},
@@ -122,7 +122,7 @@ impl TlsStore {
     /// Loads the configuration for mutual TLS between peers. See [`ReloadablePeerTls::load`].
     pub fn load_peer_tls(&self, files: &KvCertificate) -> Result<Arc<ReloadablePeerTls>, Problem> {
         let loaded = Arc::new(ReloadablePeerTls::load(files)?);
-        let mut peers = self.lock_peers();
+        let mut peers = self.cache.peers.lock();
         peers.retain(|peers| peers.strong_count() > 0);
         peers.push(Arc::downgrade(&loaded));
         Ok(loaded)
@@ -166,15 +166,11 @@ impl TlsStore {
         problems
     }
 
-    fn lock_peers(&self) -> MutexGuard<'_, Vec<Weak<ReloadablePeerTls>>> {
-        self.cache.peers.lock()
-    }
-
     fn live_configs(&self) -> LiveConfigs {
         LiveConfigs {
             servers: self.cache.servers.live_values(),
             clients: self.cache.clients.live_values(),
-            peers: self.lock_peers().iter().filter_map(Weak::upgrade).collect(),
+            peers: self.cache.peers.lock().iter().filter_map(Weak::upgrade).collect(),
         }
     }
 }

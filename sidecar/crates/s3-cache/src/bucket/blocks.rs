@@ -3,7 +3,7 @@
 
 use std::{mem, sync::Arc, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::sleep,
@@ -58,7 +58,7 @@ impl BlockPool {
     /// Returns an empty block, or `None` if the pool is exhausted.
     pub(super) fn try_acquire(self: &Arc<Self>) -> Option<PooledBlock> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
-        let bytes = self.lock_free_list().pop().unwrap_or_else(|| Vec::with_capacity(BLOCK_SIZE + TAG_LEN));
+        let bytes = self.free_list.lock().pop().unwrap_or_else(|| Vec::with_capacity(BLOCK_SIZE + TAG_LEN));
         Some(PooledBlock { bytes, pool: Arc::clone(self), _permit: permit })
     }
 
@@ -74,14 +74,10 @@ impl BlockPool {
 
     /// Frees the blocks that were not used since the last call. Returns `true` if idle blocks remain.
     fn free_unused_blocks(&self) -> bool {
-        let unused = self.lock_free_list().take_unused();
+        let unused = self.free_list.lock().take_unused();
         // Deallocate outside the lock.
         drop(unused);
-        !self.lock_free_list().blocks.is_empty()
-    }
-
-    fn lock_free_list(&self) -> MutexGuard<'_, FreeList> {
-        self.free_list.lock()
+        !self.free_list.lock().blocks.is_empty()
     }
 }
 
@@ -112,7 +108,7 @@ impl Drop for PooledBlock {
         // The buffer is empty if a reader kept its memory. Only return full-size buffers to the pool.
         if bytes.capacity() >= BLOCK_SIZE + TAG_LEN {
             bytes.clear();
-            self.pool.lock_free_list().blocks.push(bytes);
+            self.pool.free_list.lock().blocks.push(bytes);
             self.pool.block_returned.notify_one();
         }
     }
@@ -125,7 +121,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn blocks_are_reused_then_freed_when_idle() {
         let pool = Arc::new(BlockPool::new(2));
-        let idle = || pool.lock_free_list().blocks.len();
+        let idle = || pool.free_list.lock().blocks.len();
         let shrinker = tokio::spawn(Arc::clone(&pool).run_shrinker());
         let mut first = pool.try_acquire().unwrap();
         let second = pool.try_acquire().unwrap();
