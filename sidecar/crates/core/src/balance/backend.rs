@@ -169,28 +169,9 @@ impl<D: Default> Backend<D> {
         Self { alternate_addresses, is_on_this_host: is_local, ..self }
     }
 
-    /// Sets the host name that resolved to this address.
-    pub(super) fn with_host(self, host: Option<Arc<str>>) -> Self {
-        Self { host, ..self }
-    }
-
-    /// Sets the `Host` to send in requests to this backend.
-    pub(super) fn with_host_override(self, host: Option<Arc<str>>) -> Self {
-        Self { host_override: host, ..self }
-    }
-
     /// Sets the health status that applies until the first check.
     pub(super) fn with_initial_health(self, health: HealthStatus) -> Self {
         Self { health: AtomicU8::new(health.to_u8()), ..self }
-    }
-
-    pub(super) fn with_tunnel(self, tunnel: Option<Arc<TunnelPeer>>) -> Self {
-        Self { tunnel, ..self }
-    }
-
-    /// Sets the upstream HTTP protocol.
-    pub(super) fn with_protocol(self, protocol: Option<BackendProtocol>) -> Self {
-        Self { protocol, ..self }
     }
 }
 

@@ -36,7 +36,9 @@ pub(super) struct BackendKey {
     host: Option<Arc<str>>,
     tls: Option<Arc<TlsClient>>,
     protocol: Option<BackendProtocol>,
+    /// The `Host` to send in requests to the backend.
     host_override: Option<Arc<str>>,
+    /// The pod is part of the identity, because a tunnel leads to one particular pod.
     tunnel_target: Option<TunnelTarget>,
 }
 
@@ -46,6 +48,8 @@ impl BackendKey {
         endpoint: &Endpoint,
         input: &SiteInput,
         check_config: Option<&Arc<HealthCheckConfig>>,
+        host_override: Option<&Arc<str>>,
+        tunnel_target: Option<TunnelTarget>,
     ) -> Self {
         // The host name is part of the backend's identity only if TLS verifies it.
         let verified =
@@ -58,19 +62,9 @@ impl BackendKey {
             host,
             tls: input.tls.clone(),
             protocol: input.protocol,
-            host_override: None,
-            tunnel_target: None,
+            host_override: host_override.cloned(),
+            tunnel_target,
         }
-    }
-
-    /// Makes the endpoint's pod part of the identity, because a tunnel leads to one particular pod.
-    pub(super) fn with_tunnel_target(self, tunnel_target: Option<TunnelTarget>) -> Self {
-        Self { tunnel_target, ..self }
-    }
-
-    /// Sets the `Host` to send in requests to the backend.
-    pub(super) fn with_host_override(self, host: Option<&Arc<str>>) -> Self {
-        Self { host_override: host.cloned(), ..self }
     }
 }
 
@@ -123,14 +117,14 @@ impl<D: Default + Send + Sync + 'static> TrackedBackend<D> {
             Arc::clone(init.shared),
             LatencyEstimate::from_micros(init.latency_micros),
         );
-        let backend = backend
-            .with_host(endpoint.host.clone())
-            .with_alternate_addresses(key.alternate_addresses.clone());
+        let mut backend = backend.with_alternate_addresses(key.alternate_addresses.clone());
+        backend.host = endpoint.host.clone();
+        backend.host_override = key.host_override.clone();
+        backend.protocol = key.protocol;
         let tunnel = init.tunnels.zip(key.tunnel_target.clone());
-        let tunnel = tunnel.map(|(client, target)| TunnelPeer::new(Arc::clone(client), target));
-        let backend = backend.with_host_override(key.host_override.clone()).with_tunnel(tunnel);
+        backend.tunnel = tunnel.map(|(client, target)| TunnelPeer::new(Arc::clone(client), target));
         Self {
-            backend: Arc::new(backend.with_protocol(key.protocol).with_initial_health(init.health)),
+            backend: Arc::new(backend.with_initial_health(init.health)),
             health: init.health,
             check_failure: None,
             failing_since: None,
@@ -344,7 +338,7 @@ mod tests {
             tunnels: None,
         };
         let endpoint = endpoint(None);
-        let key = BackendKey::new(&"s".into(), &endpoint, &site_input(), Some(check_config));
+        let key = BackendKey::new(&"s".into(), &endpoint, &site_input(), Some(check_config), None, None);
         let mut tracked = TrackedBackend::new(&key, &endpoint, &init);
         update(&mut tracked, Some(check_config));
         tracked
@@ -439,7 +433,7 @@ mod tests {
     #[test]
     fn key_includes_host_only_with_tls() {
         let key = |host, input: &SiteInput, check_config: &Arc<HealthCheckConfig>| {
-            BackendKey::new(&"s".into(), &endpoint(Some(host)), input, Some(check_config))
+            BackendKey::new(&"s".into(), &endpoint(Some(host)), input, Some(check_config), None, None)
         };
         let client = || Some(Arc::new(TlsClient::load(&serde_yaml::from_str("{}").unwrap()).unwrap()));
         let plain = server_check("{}", None);

@@ -68,21 +68,11 @@ impl<D: Default + Send + Sync + 'static> Balancer<D> {
         config: BalancerConfig,
         sites: Vec<SiteInput>,
     ) -> Self {
-        Self::spawn(listener, checks, config, sites, None)
+        Self::start_with_callback(listener, checks, config, sites, None)
     }
 
     /// Like [`start`](Self::start), with a callback that is invoked after each health check.
     pub fn start_with_callback(
-        listener: &str,
-        checks: &HealthChecks,
-        config: BalancerConfig,
-        sites: Vec<SiteInput>,
-        on_check: HealthCheckCallback,
-    ) -> Self {
-        Self::spawn(listener, checks, config, sites, Some(on_check))
-    }
-
-    fn spawn(
         listener: &str,
         checks: &HealthChecks,
         config: BalancerConfig,
@@ -275,9 +265,9 @@ impl<D: Default + Send + Sync + 'static> PickerUpdateTask<D> {
             let is_existing_site = self.backends.keys().any(|key| key.site == name);
             let members = set.endpoints.iter().map(|endpoint| {
                 let host = self.spec.config.host_override(&name);
-                let key = BackendKey::new(&name, endpoint, site, self.spec.config.health_check(is_last_site))
-                    .with_host_override(host)
-                    .with_tunnel_target(set.tunnels.as_ref().and_then(|_| endpoint.tunnel_target()));
+                let check = self.spec.config.health_check(is_last_site);
+                let tunnel_target = set.tunnels.as_ref().and_then(|_| endpoint.tunnel_target());
+                let key = BackendKey::new(&name, endpoint, site, check, host, tunnel_target);
                 current.insert(key.clone());
                 self.track_endpoint(key, endpoint, set.tunnels.as_ref(), is_last_site, is_existing_site, now)
             });

@@ -53,29 +53,22 @@ pub(super) async fn watch_service(
     publisher: &BackendSetPublisher,
     fallback: &ServiceFallback<'_>,
 ) {
-    if watch_slices(cluster, service, locality, publisher, fallback).await == SliceWatchExit::ApiNotServed {
-        tracing::warn!(
-            service = display_name(service),
-            "this cluster has no EndpointSlice API; falling back to Endpoints, which list at most 1000 addresses"
-        );
-        watch_endpoints(cluster, service, publisher, fallback).await;
-    }
+    watch_slices(cluster, service, locality, publisher, fallback).await;
+    tracing::warn!(
+        service = display_name(service),
+        "this cluster has no EndpointSlice API; falling back to Endpoints, which list at most 1000 addresses"
+    );
+    watch_endpoints(cluster, service, publisher, fallback).await;
 }
 
-/// Why the EndpointSlice watch ended.
-#[derive(PartialEq, Eq)]
-enum SliceWatchExit {
-    /// The API server does not serve EndpointSlices.
-    ApiNotServed,
-}
-
+/// Returns only if the cluster has no EndpointSlice API.
 async fn watch_slices(
     cluster: &Cluster,
     service: &ServiceBackend,
     locality: &Locality,
     publisher: &BackendSetPublisher,
     fallback: &ServiceFallback<'_>,
-) -> SliceWatchExit {
+) {
     let watch_config = watcher::Config::default().labels(&format!("{SERVICE_NAME_LABEL}={}", service.name));
     let api = |client| Api::<EndpointSlice>::namespaced(client, &service.namespace);
     let description = format!("EndpointSlices of {}", display_name(service));
@@ -119,7 +112,7 @@ async fn watch_slices(
                 if error.kind == WatchErrorKind::NotServed
                     && cluster.is_api_missing("discovery.k8s.io/v1").await
                 {
-                    return SliceWatchExit::ApiNotServed;
+                    return;
                 }
                 publisher.publish_error(unavailable_service(
                     service,

@@ -68,8 +68,13 @@ impl Listener {
         let filters = watch::Sender::new(filters);
         let name: Arc<str> = config.name.as_str().into();
         let on_health_check = health_check_logger(Arc::clone(&name), filters.subscribe());
-        let balancer =
-            Balancer::start_with_callback(&name, &health_checks, balancer_config, sites, on_health_check);
+        let balancer = Balancer::start_with_callback(
+            &name,
+            &health_checks,
+            balancer_config,
+            sites,
+            Some(on_health_check),
+        );
         let listener_metrics = Arc::new(ListenerMetrics {
             name: config.name.clone(),
             picker: balancer.picker(),
