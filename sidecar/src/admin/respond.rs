@@ -33,15 +33,17 @@ pub struct AdminEndpoints {
     health: Arc<SidecarHealth>,
     registry: Registry,
     /// Canceled by `POST /quit`. `None` if the application may not stop the sidecar.
-    quit_token: Option<CancellationToken>,
+    pub(crate) quit_token: Option<CancellationToken>,
     /// Whether `/metrics` and the status page are restricted to processes in the pod.
-    local_metrics: bool,
+    pub(crate) local_metrics: bool,
     /// The pod or host name shown on the status page.
     instance_name: String,
     status_page: Mutex<Dashboard>,
-    credentials: Arc<credentials::CredentialsEndpoint>,
+    /// Serves AWS credentials to processes in the pod.
+    pub(crate) credentials: Arc<credentials::CredentialsEndpoint>,
     pub(super) app_probes: AppProbes,
-    mesh: Option<Arc<MeshState>>,
+    /// The source of the traffic report, if the pod is in a mesh.
+    pub(crate) mesh: Option<Arc<MeshState>>,
 }
 
 impl AdminEndpoints {
@@ -59,18 +61,6 @@ impl AdminEndpoints {
             app_probes: AppProbes::from_env(),
             mesh: None,
         }
-    }
-
-    /// Serves AWS credentials to processes in the pod.
-    #[must_use]
-    pub(crate) fn with_credentials(self, credentials: Arc<credentials::CredentialsEndpoint>) -> Self {
-        Self { credentials, ..self }
-    }
-
-    /// Serves the mesh's traffic report, if the pod is in a mesh.
-    #[must_use]
-    pub(crate) fn with_mesh(self, mesh: Option<Arc<MeshState>>) -> Self {
-        Self { mesh, ..self }
     }
 
     pub(super) fn keeps_caller_address(&self) -> bool {
@@ -94,18 +84,6 @@ impl AdminEndpoints {
             self.health.refresh().await;
         }
         self.respond(method, path, caller)
-    }
-
-    /// Restricts `/metrics` and the status page to processes in the pod.
-    #[must_use]
-    pub(crate) fn restrict_metrics_to_pod(self) -> Self {
-        Self { local_metrics: true, ..self }
-    }
-
-    /// Enables `/quit`, which cancels `quit_token`.
-    #[must_use]
-    pub(crate) fn with_quit_endpoint(self, quit_token: CancellationToken) -> Self {
-        Self { quit_token: Some(quit_token), ..self }
     }
 
     pub(super) fn respond(&self, method: &Method, path: &str, caller: AdminCaller) -> Response<Full<Bytes>> {
@@ -374,8 +352,8 @@ mod tests {
 
     #[tokio::test]
     async fn local_metrics_reject_remote_callers() {
-        let endpoints = AdminEndpoints::new(Arc::new(SidecarHealth::new()), Registry::default())
-            .restrict_metrics_to_pod();
+        let mut endpoints = AdminEndpoints::new(Arc::new(SidecarHealth::new()), Registry::default());
+        endpoints.local_metrics = true;
         for (path, caller, status) in [
             ("/metrics", AdminCaller::Remote, StatusCode::FORBIDDEN),
             ("/", AdminCaller::Remote, StatusCode::FORBIDDEN),
@@ -413,7 +391,7 @@ mod tests {
             without_quit.respond(&Method::POST, "/quit", AdminCaller::LocalProcess).status(),
             StatusCode::NOT_FOUND
         );
-        let endpoints = without_quit.with_quit_endpoint(quit_token.clone());
+        let endpoints = AdminEndpoints { quit_token: Some(quit_token.clone()), ..without_quit };
         assert_eq!(
             endpoints.respond(&Method::POST, "/quit", AdminCaller::Remote).status(),
             StatusCode::FORBIDDEN

@@ -336,45 +336,34 @@ impl SidecarCommand {
 
     fn execute(self) -> anyhow::Result<ExitCode> {
         match self.action {
-            SidecarSubcommand::Run(run) => run.execute().map(|()| ExitCode::SUCCESS),
-            SidecarSubcommand::Balance(arguments) => balance::execute(*arguments).map(|()| ExitCode::SUCCESS),
-            SidecarSubcommand::L4(arguments) => l4::execute(arguments),
-            SidecarSubcommand::Login(arguments) => login::execute(*arguments).map(|()| ExitCode::SUCCESS),
-            SidecarSubcommand::Kv(kv) => kv.execute(),
-            SidecarSubcommand::Cache(cache) => cache.execute(),
-            SidecarSubcommand::Conf(conf) => conf.execute().map(|()| ExitCode::SUCCESS).map_err(Into::into),
+            SidecarSubcommand::Run(run) => run.execute()?,
+            SidecarSubcommand::Balance(arguments) => balance::execute(*arguments)?,
+            SidecarSubcommand::L4(arguments) => l4::execute(arguments)?,
+            SidecarSubcommand::Login(arguments) => login::execute(*arguments)?,
+            SidecarSubcommand::Kv(kv) => return kv.execute(),
+            SidecarSubcommand::Cache(cache) => return cache.execute(),
+            SidecarSubcommand::Conf(conf) => conf.execute()?,
             SidecarSubcommand::Check { config, online, admin_address } => {
-                check::check(&config, admin_address, online, &mut stdout(), &mut stderr())
-                    .context("failed to print the result")
+                return check::check(&config, admin_address, online, &mut stdout(), &mut stderr())
+                    .context("failed to print the result");
             }
-            SidecarSubcommand::Top(top) => top.execute().map(|()| ExitCode::SUCCESS).map_err(Into::into),
-            SidecarSubcommand::Tap(tap) => tap.execute().map(|()| ExitCode::SUCCESS),
-            SidecarSubcommand::Log { state_dir, level } => runtime::hooks::set_log_level(&state_dir, level)
-                .map(|()| ExitCode::SUCCESS)
-                .map_err(Into::into),
-            SidecarSubcommand::Leave { state_dir } => runtime::hooks::notify_pod_terminating(&state_dir)
-                .map(|()| ExitCode::SUCCESS)
-                .map_err(Into::into),
+            SidecarSubcommand::Top(top) => top.execute()?,
+            SidecarSubcommand::Tap(tap) => tap.execute()?,
+            SidecarSubcommand::Log { state_dir, level } => runtime::hooks::set_log_level(&state_dir, level)?,
+            SidecarSubcommand::Leave { state_dir } => runtime::hooks::notify_pod_terminating(&state_dir)?,
             SidecarSubcommand::Wait { state_dir, timeout } => {
-                runtime::hooks::wait_until_ready(&state_dir, timeout)
-                    .map(|()| ExitCode::SUCCESS)
-                    .map_err(Into::into)
+                runtime::hooks::wait_until_ready(&state_dir, timeout)?
             }
-            SidecarSubcommand::Redirect(rules) => {
-                rules.execute().map(|()| ExitCode::SUCCESS).map_err(Into::into)
-            }
-            SidecarSubcommand::NodeAgent(agent) => agent.execute().map(|()| ExitCode::SUCCESS),
-            SidecarSubcommand::Version => {
-                writeln!(stdout(), "{SIDECAR_PROGRAM_NAME} {}", *VERSION)?;
-                Ok(ExitCode::SUCCESS)
-            }
+            SidecarSubcommand::Redirect(rules) => rules.execute()?,
+            SidecarSubcommand::NodeAgent(agent) => agent.execute()?,
+            SidecarSubcommand::Version => writeln!(stdout(), "{SIDECAR_PROGRAM_NAME} {}", *VERSION)?,
             SidecarSubcommand::Completions { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Self::command(), SIDECAR_PROGRAM_NAME, &mut script);
                 stdout().write_all(&script).context("failed to print the completions")?;
-                Ok(ExitCode::SUCCESS)
             }
         }
+        Ok(ExitCode::SUCCESS)
     }
 }
 

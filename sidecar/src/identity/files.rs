@@ -22,7 +22,7 @@ const FILE_MODE: u32 = 0o600;
 
 pub(super) struct IdentityStorage {
     directory: Option<PathBuf>,
-    paths: IdentityFiles,
+    pub(super) paths: IdentityFiles,
 }
 
 impl IdentityStorage {
@@ -37,10 +37,6 @@ impl IdentityStorage {
             ca_bundles: bundles,
         };
         Self { directory, paths }
-    }
-
-    pub(super) fn paths(&self) -> &IdentityFiles {
-        &self.paths
     }
 
     /// Returns `true` if `path` is in the directory that the sidecar writes to.

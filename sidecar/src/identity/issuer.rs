@@ -1,7 +1,7 @@
 //! The client for the operator's certificate endpoint. The operator ignores names in the CSR and derives them
 //! from the token.
 
-use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use crds::{names::identity::ISSUE_CERTIFICATE_PATH, units::HttpUrl};
@@ -94,15 +94,11 @@ impl CertificateIssuanceError {
 }
 
 pub(super) struct IssuerClient {
-    token_path: PathBuf,
-    dns: Arc<dyn DnsResolver>,
+    pub(super) token_path: PathBuf,
+    pub(super) dns: Arc<dyn DnsResolver>,
 }
 
 impl IssuerClient {
-    pub(super) fn new(token: PathBuf, dns: Arc<dyn DnsResolver>) -> Self {
-        Self { token_path: token, dns }
-    }
-
     /// Requests a certificate for `key` and returns the PEM chain. `url` is the operator's URL, and its
     /// server certificate is verified against `roots`.
     pub(super) async fn request_certificate(
@@ -170,10 +166,4 @@ fn error_reason(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let line = text.lines().next().unwrap_or_default();
     line.chars().filter(|c| !c.is_control()).take(MAX_ERROR_TEXT_CHARS).collect()
-}
-
-impl fmt::Debug for IssuerClient {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("IssuerClient").field(&self.token_path).finish()
-    }
 }

@@ -106,7 +106,7 @@ impl IdentityManager {
         dns: Arc<dyn DnsResolver>,
     ) -> Self {
         let shared = ManagerState {
-            issuer: IssuerClient::new(paths.token.clone(), dns),
+            issuer: IssuerClient { token_path: paths.token.clone(), dns },
             files: IdentityStorage::new(paths),
             file_reader: Mutex::default(),
             identity,
@@ -208,7 +208,7 @@ impl IdentityManager {
                 failed_polls = if has_failed { failed_polls.saturating_add(1) } else { 0 };
                 if failed_polls >= POLLS_UNTIL_BROKEN {
                     let shared = Arc::clone(&self.0);
-                    let _ = spawn_blocking(move || shared.identity.revoke_unlisted_cas(shared.files.paths()))
+                    let _ = spawn_blocking(move || shared.identity.revoke_unlisted_cas(&shared.files.paths))
                         .await;
                 } else if has_failed {
                     monitor.poll_again();
@@ -290,7 +290,7 @@ impl IdentityManager {
 
 impl ManagerState {
     fn paths(&self) -> impl Iterator<Item = &PathBuf> {
-        let IdentityFiles { certificate, key, ca_bundles } = self.files.paths();
+        let IdentityFiles { certificate, key, ca_bundles } = &self.files.paths;
         [certificate, key].into_iter().chain(ca_bundles)
     }
 
@@ -306,7 +306,7 @@ impl ManagerState {
             .filter(|path| !(is_sole_writer && self.files.is_in_identity_directory(path)))
             .collect();
         let mut reader = self.file_reader.lock();
-        reader.read(&paths, || self.identity.refresh(self.files.paths()))
+        reader.read(&paths, || self.identity.refresh(&self.files.paths))
     }
 }
 

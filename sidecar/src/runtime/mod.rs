@@ -202,15 +202,11 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     } else {
         tasks.spawn(process_socket::serve(tap));
     }
-    let mut endpoints = admin::AdminEndpoints::new(health.clone(), registry)
-        .with_credentials(services.credentials.clone())
-        .with_mesh(services.listeners.mesh_state().cloned());
-    if options.local_metrics {
-        endpoints = endpoints.restrict_metrics_to_pod();
-    }
-    if options.mode == ShutdownMode::Container {
-        endpoints = endpoints.with_quit_endpoint(app_exited.clone());
-    }
+    let mut endpoints = admin::AdminEndpoints::new(health.clone(), registry);
+    endpoints.credentials = services.credentials.clone();
+    endpoints.mesh = services.listeners.mesh_state().cloned();
+    endpoints.local_metrics = options.local_metrics;
+    endpoints.quit_token = (options.mode == ShutdownMode::Container).then(|| app_exited.clone());
     let admin_address =
         admin_port::serve(options.admin_address, endpoints, &tasks.tracker, &tasks.stop).await?;
 

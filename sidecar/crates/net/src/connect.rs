@@ -144,16 +144,12 @@ pub async fn connect(
 }
 
 /// Like [`connect`], for the sidecar's own requests. They take a tunnel if both ends are in a mesh.
-pub async fn connect_via_mesh(
-    target: ConnectTarget<'_>,
-    alpn: &[&[u8]],
-    limit: Duration,
-) -> io::Result<Stream> {
+pub async fn connect_via_mesh(target: ConnectTarget<'_>, limit: Duration) -> io::Result<Stream> {
     let peer = AddressPeers::installed().zip(target.address.ip());
     let peer = peer.map(|(peers, address)| peers.get(TunnelTarget::for_address(address)));
     let protocol = EdgeProtocol::Tcp;
     let tunnel = peer.as_ref().map(|peer| TunnelRoute { peer, protocol, is_health_check: false });
-    let result = connect(ConnectTarget { tunnel, ..target }, alpn, &[], limit).await;
+    let result = connect(ConnectTarget { tunnel, ..target }, &[], &[], limit).await;
     // Servers outside the mesh would look like the application's dependencies.
     if let Some(peer) = peer.filter(|peer| !peer.is_direct()) {
         peer.record(protocol, &connect_outcome(&result).into());

@@ -13,7 +13,6 @@ use std::{
     io::{Read, Write},
     os::unix::net::UnixStream,
     path::Path,
-    process::ExitCode,
     time::Duration,
 };
 
@@ -33,10 +32,9 @@ const STATUS_SOCKET: &str = "/run/sidelb.sock";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves until a signal arrives.
-pub(super) fn execute(arguments: L4Args) -> anyhow::Result<ExitCode> {
+pub(super) fn execute(arguments: L4Args) -> anyhow::Result<()> {
     if arguments.health_check_uds {
-        check_status(Path::new(STATUS_SOCKET))?;
-        return Ok(ExitCode::SUCCESS);
+        return check_status(Path::new(STATUS_SOCKET));
     }
     let document = build_config_document(&arguments)?;
     log::init(arguments.log_level, arguments.log_format);
@@ -44,7 +42,7 @@ pub(super) fn execute(arguments: L4Args) -> anyhow::Result<ExitCode> {
         status_socket: Some(STATUS_SOCKET.into()),
         ..inline_config::runtime_options(document, arguments.admin_address, arguments.threads)
     })?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn build_config_document(arguments: &L4Args) -> anyhow::Result<ConfigDocument> {
