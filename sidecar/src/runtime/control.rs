@@ -10,6 +10,7 @@ use sidecar_core::{
         source::{ConfigDocument, ConfigOrigin, ConfigUpdate},
     },
     discovery::persisted_set_keys,
+    state::CONFIG_FILE,
     telemetry::metrics::ControlMetrics,
 };
 use tokio::{
@@ -60,7 +61,7 @@ impl ControlLoop {
         admin_address_tx: Option<oneshot::Sender<SocketAddr>>,
     ) -> Self {
         let name = "configuration saved by a previous run".to_owned();
-        let saved = services.state.load_config().map(|bytes| ConfigDocument { name, bytes });
+        let saved = services.state.load_file(CONFIG_FILE).map(|bytes| ConfigDocument { name, bytes });
         let startup = Startup {
             is_process_restart: saved.is_some(),
             config_from_previous_run: saved,
@@ -188,7 +189,7 @@ impl ControlLoop {
         // sidecar that the application is already running, so that sidecar becomes ready without waiting for
         // failed listeners.
         if self.startup.is_process_restart || self.health.is_started() {
-            self.services.state.save_config(&bytes);
+            self.services.state.save_file(CONFIG_FILE, &bytes);
         } else {
             self.startup.config_to_persist = Some(bytes);
         }
@@ -231,7 +232,7 @@ impl ControlLoop {
     fn finish_startup(&mut self) {
         self.startup.deadline = None;
         if let Some(bytes) = self.startup.config_to_persist.take() {
-            self.services.state.save_config(&bytes);
+            self.services.state.save_file(CONFIG_FILE, &bytes);
         }
         self.health.set_phase(LifecyclePhase::Started);
         self.update_health();

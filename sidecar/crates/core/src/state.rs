@@ -22,13 +22,14 @@ use crate::balance::Endpoint;
 const MAX_FILE_SIZE: u64 = 1024 * 1024 + 64 * 1024;
 /// Maximum number of backend sets to persist. The listeners of one pod rarely use this many sources.
 const MAX_BACKEND_SETS: usize = 1024;
-const CONFIG_FILE: &str = "config.yaml";
+pub const CONFIG_FILE: &str = "config.yaml";
 /// Permissions of state files. Only the sidecar reads them.
 const FILE_MODE: u32 = 0o600;
 const MANAGED_FILES_LIST_FILE: &str = "files.json";
-const MESH_ACCESS_FILE: &str = "mesh-access.json";
-const MESH_LOOKUPS_FILE: &str = "mesh-lookups.jsonl";
-const TEMPLATE_KEYS_FILE: &str = "template-keys.json";
+/// The mesh's access rules, which can be newer than the last good configuration.
+pub const MESH_ACCESS_FILE: &str = "mesh-access.json";
+pub const MESH_LOOKUPS_FILE: &str = "mesh-lookups.jsonl";
+pub const TEMPLATE_KEYS_FILE: &str = "template-keys.json";
 const KV_CLOCK_FILE: &str = "kv.clock";
 const BACKEND_SET_FILE_PREFIX: &str = "set-";
 
@@ -63,31 +64,6 @@ impl StateDir {
 
     pub fn is_enabled(&self) -> bool {
         self.path.is_some()
-    }
-
-    pub fn save_config(&self, bytes: &[u8]) {
-        self.save_file(CONFIG_FILE, bytes);
-    }
-
-    pub fn load_config(&self) -> Option<Vec<u8>> {
-        self.load_file(CONFIG_FILE)
-    }
-
-    /// Saves the mesh's access rules, which can be newer than the last good configuration.
-    pub fn save_mesh_access(&self, bytes: &[u8]) {
-        self.save_file(MESH_ACCESS_FILE, bytes);
-    }
-
-    pub fn load_mesh_access(&self) -> Option<Vec<u8>> {
-        self.load_file(MESH_ACCESS_FILE)
-    }
-
-    pub fn save_mesh_lookups(&self, bytes: &[u8]) {
-        self.save_file(MESH_LOOKUPS_FILE, bytes);
-    }
-
-    pub fn load_mesh_lookups(&self) -> Option<Vec<u8>> {
-        self.load_file(MESH_LOOKUPS_FILE)
     }
 
     pub(crate) fn save_backend_set(&self, key: &str, endpoints: &[Endpoint]) {
@@ -129,15 +105,6 @@ impl StateDir {
         Some(files.into_iter().filter_map(parse).collect())
     }
 
-    /// Saves which keys the templates were rendered from.
-    pub fn save_template_keys(&self, bytes: &[u8]) {
-        self.save_file(TEMPLATE_KEYS_FILE, bytes);
-    }
-
-    pub fn load_template_keys(&self) -> Option<Vec<u8>> {
-        self.load_file(TEMPLATE_KEYS_FILE)
-    }
-
     /// Saves an upper bound for the key-value store's clock, in milliseconds since the Unix epoch. The caller
     /// must save a new bound before the clock reaches this one.
     pub fn save_kv_clock_upper_bound(&self, bound: u64) {
@@ -164,7 +131,7 @@ impl StateDir {
         );
     }
 
-    fn save_file(&self, name: &str, bytes: &[u8]) {
+    pub fn save_file(&self, name: &str, bytes: &[u8]) {
         let Some(path) = &self.path else { return };
         if bytes.len() as u64 <= MAX_FILE_SIZE {
             let created = fs::create_dir_all(path);
@@ -173,7 +140,7 @@ impl StateDir {
         }
     }
 
-    fn load_file(&self, name: &str) -> Option<Vec<u8>> {
+    pub fn load_file(&self, name: &str) -> Option<Vec<u8>> {
         let path = self.path.as_ref()?.join(name);
         let within_limit = fs::metadata(&path).ok()?.len() <= MAX_FILE_SIZE;
         if within_limit { fs::read(path).ok() } else { None }
@@ -213,15 +180,15 @@ mod tests {
         assert_eq!(state.load_backend_set("a"), None);
         state.save_backend_set("a", &endpoints);
         state.save_backend_set("b", &[]);
-        state.save_config(b"http: []");
+        state.save_file(CONFIG_FILE, b"http: []");
         assert_eq!(state.load_backend_set("a"), Some(endpoints));
         assert_eq!(state.load_backend_set("b"), Some(vec![]));
-        assert_eq!(state.load_config().as_deref(), Some(b"http: []".as_slice()));
+        assert_eq!(state.load_file(CONFIG_FILE).as_deref(), Some(b"http: []".as_slice()));
 
         state.prune_unused_files(&["b".to_owned()]);
         assert_eq!(state.load_backend_set("a"), None);
         assert_eq!(state.load_backend_set("b"), Some(vec![]));
-        assert!(state.load_config().is_some());
+        assert!(state.load_file(CONFIG_FILE).is_some());
 
         assert_eq!(state.load_managed_files(), None);
         let files = vec![("/config".to_owned(), "a/b".parse().unwrap())];

@@ -8,7 +8,7 @@ use sidecar_core::{
         AccessTracker, AccessVersion,
         source::{ConfigOrigin, ConfigUpdate},
     },
-    state::StateDir,
+    state::{CONFIG_FILE, MESH_ACCESS_FILE, StateDir},
 };
 use tokio::{sync::mpsc, time::sleep};
 
@@ -30,10 +30,11 @@ pub(super) struct AccessUpdater {
 impl AccessUpdater {
     /// Starts from the rules of the previous run, if there was one.
     pub(super) fn new(mesh: Arc<MeshState>, state_dir: Arc<StateDir>, admin_address: SocketAddr) -> Self {
-        let saved = state_dir.load_mesh_access().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let saved =
+            state_dir.load_file(MESH_ACCESS_FILE).and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let mut updater = Self { mesh, state_dir, admin_address, tracker: saved.unwrap_or_default() };
         if updater.tracker.current().is_none()
-            && let Some(bytes) = updater.state_dir.load_config()
+            && let Some(bytes) = updater.state_dir.load_file(CONFIG_FILE)
         {
             updater.observe(ConfigOrigin::LastGood, &bytes);
         }
@@ -89,7 +90,7 @@ impl AccessUpdater {
         };
         // Save first, so that a crash cannot undo a revocation that has taken effect.
         if let Ok(bytes) = serde_json::to_vec(&self.tracker) {
-            self.state_dir.save_mesh_access(&bytes);
+            self.state_dir.save_file(MESH_ACCESS_FILE, &bytes);
         }
         self.mesh.set_access(access);
     }

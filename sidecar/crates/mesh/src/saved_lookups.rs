@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crds::mesh::lookup::LookupKey;
-use sidecar_core::state::StateDir;
+use sidecar_core::state::{MESH_LOOKUPS_FILE, StateDir};
 use sidecar_net::mesh::Lookups;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +15,7 @@ const MAX_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Loads the saved answers, skipping those that this release cannot read.
 pub(super) fn restore(lookups: &Lookups, state_dir: &StateDir) {
-    let saved = state_dir.load_mesh_lookups().unwrap_or_default();
+    let saved = state_dir.load_file(MESH_LOOKUPS_FILE).unwrap_or_default();
     for (key, answer) in saved.split(|byte| *byte == b'\n').flat_map(serde_json::from_slice) {
         lookups.restore(key, answer);
     }
@@ -25,7 +25,7 @@ pub(super) async fn save_changes(lookups: Arc<Lookups>, state_dir: Arc<StateDir>
     let mut changes = lookups.changes();
     while changes.changed().await.is_ok() {
         let started = Instant::now();
-        state_dir.save_mesh_lookups(&encode(&lookups));
+        state_dir.save_file(MESH_LOOKUPS_FILE, &encode(&lookups));
         sleep((started.elapsed() * PAUSE_PER_SAVE_TIME).clamp(MIN_SAVE_INTERVAL, MAX_SAVE_INTERVAL)).await;
     }
 }

@@ -12,7 +12,7 @@ use super::trailers::{self, MAX_TRAILERS_BYTES};
 const MAX_SIZE_LINE_LEN: u32 = 256;
 
 /// An incremental parser for a chunked body.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct ChunkParser {
     state: ChunkState,
     /// Whether to repair a [`ChunkDefect`] instead of rejecting it.
@@ -28,9 +28,10 @@ pub struct ChunkParser {
     trailer_name_len: usize,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum ChunkState {
     /// Expects the first digit of a chunk size.
+    #[default]
     Start,
     Size,
     /// Whitespace after a chunk size.
@@ -78,20 +79,6 @@ pub enum ChunkError {
     TooLarge,
     #[error("a chunk does not match its signature")]
     WrongSignature,
-}
-
-impl Default for ChunkParser {
-    fn default() -> Self {
-        Self {
-            state: ChunkState::Start,
-            lenient: false,
-            size: 0,
-            declared_len: 0,
-            size_line_or_trailers_len: 0,
-            trailer_name: [0; 18],
-            trailer_name_len: 0,
-        }
-    }
 }
 
 impl ChunkParser {

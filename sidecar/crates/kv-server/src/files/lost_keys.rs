@@ -13,7 +13,7 @@ use futures::{StreamExt, future::pending, stream::BoxStream};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sidecar_base::{problem::Problem, watched_file::sha256_digest};
-use sidecar_core::state::StateDir;
+use sidecar_core::state::{StateDir, TEMPLATE_KEYS_FILE};
 
 use super::{source::KeyValueSource, target::Digest};
 use crate::{KeyListing, PreviouslySeenKey};
@@ -58,7 +58,8 @@ pub(super) struct LostKeyGuard {
 
 impl TemplateKeys {
     pub(super) fn load(state_dir: Arc<StateDir>) -> Arc<Self> {
-        let saved = state_dir.load_template_keys().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let saved =
+            state_dir.load_file(TEMPLATE_KEYS_FILE).and_then(|bytes| serde_json::from_slice(&bytes).ok());
         Arc::new(Self { state_dir, files: Mutex::new(saved.unwrap_or_default()) })
     }
 
@@ -72,7 +73,7 @@ impl TemplateKeys {
         if files.insert(path.to_owned(), keys.clone()) != Some(keys)
             && let Ok(bytes) = serde_json::to_vec(&*files)
         {
-            self.state_dir.save_template_keys(&bytes);
+            self.state_dir.save_file(TEMPLATE_KEYS_FILE, &bytes);
         }
     }
 }

@@ -106,7 +106,7 @@ impl RemoteServer<'_> {
         let target = ConnectTarget::new(&address, None);
         let limit = deadline.saturating_duration_since(Instant::now());
         match self.uses_mesh {
-            true => connect_via_mesh(target, &[], limit).await,
+            true => connect_via_mesh(target, limit).await,
             false => connect(target, &[], &[], limit).await,
         }
     }
