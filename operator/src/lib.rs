@@ -3,7 +3,7 @@
 
 pub mod certificates;
 pub mod controller;
-#[doc(hidden)]
+#[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod identity;
 mod lookup;

@@ -18,6 +18,6 @@ mod subscribers;
 mod tests;
 mod throttle;
 
-pub(crate) use self::{
-    caller::LookupSettings, handler::router, hub::LookupHub, metrics::DESCRIPTORS, requests::RequestReader,
-};
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::requests::RequestReader;
+pub(crate) use self::{caller::LookupSettings, handler::router, hub::LookupHub, metrics::DESCRIPTORS};

@@ -22,6 +22,7 @@ pub(crate) use metrics::DESCRIPTORS;
 pub use metrics::WebhookMetrics;
 use operator_diagnosis::policy_source::PolicySource;
 use operator_injection::inject::{InjectSettings, cluster::ClusterInfo};
+#[cfg(any(test, fuzzing))]
 pub(crate) use review::AdmissionRequest;
 
 /// State shared by all admission requests. Cheap to clone.

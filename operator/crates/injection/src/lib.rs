@@ -2,7 +2,7 @@
 //! configured. Does no I/O: callers pass in the cluster's objects, or fill an [`index::Index`] with them.
 
 pub mod api_health;
-#[doc(hidden)]
+#[cfg(any(test, fuzzing, feature = "testing"))]
 pub mod fuzzing;
 pub mod index;
 pub mod inject;

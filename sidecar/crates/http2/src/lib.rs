@@ -14,7 +14,7 @@ mod error;
 mod event;
 mod frame;
 // This module is public so that the sidecar's tests can run its fuzz targets against a shared corpus.
-#[doc(hidden)]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod head;
 mod hpack;

@@ -9,7 +9,7 @@ pub mod document;
 mod exposition;
 mod row;
 // This module is public so that the sidecar crate's tests can run its fuzz target on the saved corpus.
-#[doc(hidden)]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod live;
 mod page;
