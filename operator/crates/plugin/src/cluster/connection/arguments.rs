@@ -18,7 +18,7 @@ pub struct ConnectionArgs {
 
     /// Kubeconfig context to use; defaults to the current context
     #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
-    context: Option<String>,
+    pub(super) context: Option<String>,
 
     /// Kubeconfig file to use; defaults to the files in KUBECONFIG, or ~/.kube/config
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
@@ -26,54 +26,54 @@ pub struct ConnectionArgs {
 
     /// Kubeconfig cluster to use instead of the context's
     #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
-    cluster: Option<String>,
+    pub(super) cluster: Option<String>,
 
     /// Kubeconfig user to use instead of the context's
     #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
-    user: Option<String>,
+    pub(super) user: Option<String>,
 
     /// Address of the API server
     #[arg(short, long, global = true, help_heading = HEADING, value_name = "URL")]
-    server: Option<String>,
+    pub(super) server: Option<String>,
 
     /// Bearer token for the API server
     #[arg(long, global = true, help_heading = HEADING, value_name = "TOKEN")]
-    token: Option<String>,
+    pub(super) token: Option<String>,
 
     /// User or service account to impersonate
     #[arg(long = "as", global = true, help_heading = HEADING, value_name = "USER")]
-    as_user: Option<String>,
+    pub(super) as_user: Option<String>,
 
     /// Group to impersonate; can be repeated
     #[arg(long = "as-group", global = true, help_heading = HEADING, value_name = "GROUP")]
-    as_groups: Vec<String>,
+    pub(super) as_groups: Vec<String>,
 
     /// UID to impersonate
     #[arg(long, global = true, help_heading = HEADING, value_name = "UID")]
-    as_uid: Option<String>,
+    pub(super) as_uid: Option<String>,
 
     /// CA certificates for verifying the API server
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
-    certificate_authority: Option<String>,
+    pub(super) certificate_authority: Option<String>,
 
     /// Client certificate for TLS
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
-    client_certificate: Option<String>,
+    pub(super) client_certificate: Option<String>,
 
     /// Client key for TLS
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
-    client_key: Option<String>,
+    pub(super) client_key: Option<String>,
 
     /// Name to expect in the API server's certificate; defaults to its host name
     #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
-    tls_server_name: Option<String>,
+    pub(super) tls_server_name: Option<String>,
 
     /// Do not verify the API server's certificate
     #[arg(
         long, global = true, help_heading = HEADING, value_name = "BOOL", hide_possible_values = true,
         action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
     )]
-    insecure_skip_tls_verify: Option<bool>,
+    pub(super) insecure_skip_tls_verify: Option<bool>,
 
     /// Timeout for each API request, or 0 for none; defaults to 30s
     #[arg(long, global = true, help_heading = HEADING, value_name = "DURATION", value_parser = parse_timeout)]
@@ -89,23 +89,6 @@ pub struct ConnectionArgs {
         action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
     )]
     disable_compression: Option<bool>,
-}
-
-/// The flags that replace parts of the kubeconfig, without empty values.
-pub(super) struct Overrides<'a> {
-    pub(super) context: Option<&'a str>,
-    pub(super) cluster: Option<&'a str>,
-    pub(super) user: Option<&'a str>,
-    pub(super) server: Option<&'a str>,
-    pub(super) token: Option<&'a str>,
-    pub(super) as_user: Option<&'a str>,
-    pub(super) as_groups: &'a [String],
-    pub(super) as_uid: Option<&'a str>,
-    pub(super) certificate_authority: Option<&'a str>,
-    pub(super) client_certificate: Option<&'a str>,
-    pub(super) client_key: Option<&'a str>,
-    pub(super) tls_server_name: Option<&'a str>,
-    pub(super) insecure_skip_tls_verify: bool,
 }
 
 impl ConnectionArgs {
@@ -130,24 +113,6 @@ impl ConnectionArgs {
 
     pub(super) fn request_timeout(&self) -> Option<Duration> {
         Some(self.request_timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT)).filter(|timeout| !timeout.is_zero())
-    }
-
-    pub(super) fn overrides(&self) -> Overrides<'_> {
-        Overrides {
-            context: non_empty(&self.context),
-            cluster: non_empty(&self.cluster),
-            user: non_empty(&self.user),
-            server: non_empty(&self.server),
-            token: non_empty(&self.token),
-            as_user: non_empty(&self.as_user),
-            as_groups: &self.as_groups,
-            as_uid: non_empty(&self.as_uid),
-            certificate_authority: non_empty(&self.certificate_authority),
-            client_certificate: non_empty(&self.client_certificate),
-            client_key: non_empty(&self.client_key),
-            tls_server_name: non_empty(&self.tls_server_name),
-            insecure_skip_tls_verify: self.insecure_skip_tls_verify.unwrap_or_default(),
-        }
     }
 
     /// Returns the flags that make kubectl use the same cluster and credentials.

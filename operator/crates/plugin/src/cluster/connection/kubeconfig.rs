@@ -17,7 +17,7 @@ use kube::{
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
 use super::{
-    arguments::{Overrides, non_empty},
+    arguments::{ConnectionArgs, non_empty},
     error::ConnectionError,
     proxy::ProxyEnvironment,
 };
@@ -56,14 +56,14 @@ fn read(path: &Path) -> Result<Kubeconfig, KubeconfigError> {
 /// if the kubeconfig and the flags name no server.
 pub(super) fn resolve(
     kubeconfig: &Kubeconfig,
-    overrides: &Overrides<'_>,
+    flags: &ConnectionArgs,
     proxies: &ProxyEnvironment,
 ) -> Result<Config, ConnectionError> {
-    let (context, mut cluster, mut user) = select_entries(kubeconfig, overrides)?;
+    let (context, mut cluster, mut user) = select_entries(kubeconfig, flags)?;
     let mut namespace = non_empty(&context.namespace).map(str::to_owned);
-    if non_empty(&cluster.server).or(overrides.server).is_none() {
+    if non_empty(&cluster.server).or(non_empty(&flags.server)).is_none() {
         if env::var_os("KUBERNETES_SERVICE_HOST").is_none() {
-            return Err(missing_server_error(kubeconfig, overrides));
+            return Err(missing_server_error(kubeconfig, flags));
         }
         let in_cluster = Config::incluster()?;
         cluster.server = Some(in_cluster.cluster_url.to_string());
@@ -71,11 +71,11 @@ pub(super) fn resolve(
         user = in_cluster.auth_info;
         namespace.get_or_insert(in_cluster.default_namespace);
     }
-    override_cluster(&mut cluster, overrides);
-    override_user(&mut user, overrides)?;
+    override_cluster(&mut cluster, flags);
+    override_user(&mut user, flags)?;
     let mut config = Config::new(parse_server_url(&cluster, &user)?);
     // Like kubectl, never send the kubeconfig's credentials to a plain HTTP address from the command line.
-    if overrides.server.is_some() && config.cluster_url.scheme_str() == Some("http") {
+    if non_empty(&flags.server).is_some() && config.cluster_url.scheme_str() == Some("http") {
         let AuthInfo { impersonate, impersonate_groups, impersonate_uid, .. } = user;
         user = AuthInfo { impersonate, impersonate_groups, impersonate_uid, ..AuthInfo::default() };
     }
@@ -100,20 +100,23 @@ pub(super) fn resolve(
 /// Returns the selected context, cluster and user. Each is empty if nothing selects one.
 fn select_entries(
     kubeconfig: &Kubeconfig,
-    overrides: &Overrides<'_>,
+    flags: &ConnectionArgs,
 ) -> Result<(Context, Cluster, AuthInfo), ConnectionError> {
     let contexts = kubeconfig.contexts.iter().map(|entry| (entry.name.as_str(), &entry.context));
     let context =
-        find_entry("context", overrides.context.or(kubeconfig.current_context.as_deref()), contexts)?;
+        find_entry("context", non_empty(&flags.context).or(kubeconfig.current_context.as_deref()), contexts)?;
     let clusters = kubeconfig.clusters.iter().map(|entry| (entry.name.as_str(), &entry.cluster));
-    let cluster = match find_entry("cluster", overrides.cluster.or(Some(&context.cluster)), clusters) {
-        Err(_) if overrides.cluster.is_none() && overrides.server.is_some() => Cluster::default(),
+    let cluster = match find_entry("cluster", non_empty(&flags.cluster).or(Some(&context.cluster)), clusters)
+    {
+        Err(_) if non_empty(&flags.cluster).is_none() && non_empty(&flags.server).is_some() => {
+            Cluster::default()
+        }
         cluster => cluster?,
     };
     let users = kubeconfig.auth_infos.iter().map(|entry| (entry.name.as_str(), &entry.auth_info));
-    let user = match find_entry("user", overrides.user.or(context.user.as_deref()), users) {
+    let user = match find_entry("user", non_empty(&flags.user).or(context.user.as_deref()), users) {
         // kubectl connects without credentials if the context names a user that does not exist.
-        Err(_) if overrides.user.is_none() => AuthInfo::default(),
+        Err(_) if non_empty(&flags.user).is_none() => AuthInfo::default(),
         user => user?,
     };
     Ok((context, cluster, user))
@@ -139,9 +142,9 @@ fn list_names<'a>(names: impl Iterator<Item = &'a str>) -> String {
     if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }
 
-fn missing_server_error(kubeconfig: &Kubeconfig, overrides: &Overrides<'_>) -> ConnectionError {
-    let has_context = overrides.context.is_some() || kubeconfig.current_context.is_some();
-    if has_context || overrides.cluster.is_some() {
+fn missing_server_error(kubeconfig: &Kubeconfig, flags: &ConnectionArgs) -> ConnectionError {
+    let has_context = non_empty(&flags.context).is_some() || kubeconfig.current_context.is_some();
+    if has_context || non_empty(&flags.cluster).is_some() {
         ConnectionError::ServerUrl { url: String::new() }
     } else if kubeconfig.contexts.is_empty() {
         ConnectionError::NotConfigured
@@ -151,47 +154,48 @@ fn missing_server_error(kubeconfig: &Kubeconfig, overrides: &Overrides<'_>) -> C
     }
 }
 
-fn override_cluster(cluster: &mut Cluster, overrides: &Overrides<'_>) {
+fn override_cluster(cluster: &mut Cluster, flags: &ConnectionArgs) {
+    let skips_verification = flags.insecure_skip_tls_verify.unwrap_or_default();
     // Either flag replaces all of the kubeconfig's verification settings.
-    if overrides.insecure_skip_tls_verify || overrides.certificate_authority.is_some() {
-        cluster.insecure_skip_tls_verify = Some(overrides.insecure_skip_tls_verify);
-        cluster.certificate_authority = overrides.certificate_authority.map(str::to_owned);
+    if skips_verification || non_empty(&flags.certificate_authority).is_some() {
+        cluster.insecure_skip_tls_verify = Some(skips_verification);
+        cluster.certificate_authority = non_empty(&flags.certificate_authority).map(str::to_owned);
         cluster.certificate_authority_data = None;
     }
-    if overrides.server.is_some() || overrides.tls_server_name.is_some() {
-        cluster.tls_server_name = overrides.tls_server_name.map(str::to_owned);
+    if non_empty(&flags.server).is_some() || non_empty(&flags.tls_server_name).is_some() {
+        cluster.tls_server_name = non_empty(&flags.tls_server_name).map(str::to_owned);
     }
-    if let Some(server) = overrides.server {
+    if let Some(server) = non_empty(&flags.server) {
         cluster.server = Some(server.to_owned());
     }
 }
 
-fn override_user(user: &mut AuthInfo, overrides: &Overrides<'_>) -> Result<(), ConnectionError> {
-    if let Some(token) = overrides.token {
+fn override_user(user: &mut AuthInfo, flags: &ConnectionArgs) -> Result<(), ConnectionError> {
+    if let Some(token) = non_empty(&flags.token) {
         user.token = Some(token.into());
         user.token_file = None;
         user.exec = None;
         user.auth_provider = None;
         user.password = None;
     }
-    if let Some(path) = overrides.client_certificate {
+    if let Some(path) = non_empty(&flags.client_certificate) {
         user.client_certificate = Some(path.to_owned());
         user.client_certificate_data = None;
     }
-    if let Some(path) = overrides.client_key {
+    if let Some(path) = non_empty(&flags.client_key) {
         user.client_key = Some(path.to_owned());
         user.client_key_data = None;
     }
-    if let Some(name) = overrides.as_user {
+    if let Some(name) = non_empty(&flags.as_user) {
         user.impersonate = Some(name.to_owned());
     }
-    if let Some(uid) = overrides.as_uid {
+    if let Some(uid) = non_empty(&flags.as_uid) {
         user.impersonate_uid = Some(uid.to_owned());
     }
-    if !overrides.as_groups.is_empty() {
-        user.impersonate_groups = Some(overrides.as_groups.to_vec());
+    if !flags.as_groups.is_empty() {
+        user.impersonate_groups = Some(flags.as_groups.clone());
     }
-    let needs_user = overrides.as_uid.is_some() || !overrides.as_groups.is_empty();
+    let needs_user = non_empty(&flags.as_uid).is_some() || !flags.as_groups.is_empty();
     if needs_user && user.impersonate.is_none() {
         Err(ConnectionError::ImpersonationWithoutUser)
     } else {

@@ -42,8 +42,7 @@ pub(crate) fn connect(args: &ConnectionArgs) -> Result<Connection, ConnectionErr
     // Install the rustls crypto provider explicitly. Otherwise the first dependency to use rustls would
     // choose it.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let config =
-        kubeconfig::resolve(&load_kubeconfig(args)?, &args.overrides(), &ProxyEnvironment::from_env())?;
+    let config = kubeconfig::resolve(&load_kubeconfig(args)?, args, &ProxyEnvironment::from_env())?;
     let namespace = args.namespace().unwrap_or(&config.default_namespace).to_owned();
     let client = build_client(config, args.request_timeout())?;
     Ok(Connection { client, namespace })

@@ -31,7 +31,7 @@ fn parse(flags: &str) -> ConnectionArgs {
 
 fn resolve(flags: &str) -> Result<Config, ConnectionError> {
     let kubeconfig = Kubeconfig::from_yaml(KUBECONFIG).unwrap();
-    kubeconfig::resolve(&kubeconfig, &parse(flags).overrides(), &ProxyEnvironment::default())
+    kubeconfig::resolve(&kubeconfig, &parse(flags), &ProxyEnvironment::default())
 }
 
 fn proxy_for(server: &str, no_proxy: &str) -> Option<String> {
