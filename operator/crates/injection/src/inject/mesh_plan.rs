@@ -54,13 +54,13 @@ impl MeshPlan {
             if requires_mesh(&policy.spec) {
                 return Err(InjectError::CannotMesh { policy: policy.name_any(), why });
             }
-            return Self::new(request, policy, user, PodMesh { why: Some(why), ..PodMesh::default() });
+            return Ok(Self::new(request, policy, user, PodMesh { why: Some(why), ..PodMesh::default() }));
         }
         if desired.redirects() {
             captured::choose_installer(&pod, request.namespace, request.services, settings)
                 .map_err(|why| InjectError::CaptureUnavailable { policy: policy.name_any(), why })?;
         }
-        Self::new(request, policy, user, PodMesh { capture: Some(desired), ..PodMesh::default() })
+        Ok(Self::new(request, policy, user, PodMesh { capture: Some(desired), ..PodMesh::default() }))
     }
 
     /// Plans for a pod that already has its sidecar, and therefore keeps its capture.
@@ -68,25 +68,20 @@ impl MeshPlan {
         request: &InjectRequest<'_>,
         policy: &SidecarPolicy,
         user: SidecarUser,
-    ) -> Result<Self, InjectError> {
+    ) -> Self {
         let pod = PodView::new(request.pod);
         let capture = injected_capture(&pod);
         let why = PodMesh::from_annotations(&pod.annotations().unwrap_or_default()).why;
         Self::new(request, policy, user, PodMesh { capture, why, ..PodMesh::default() })
     }
 
-    fn new(
-        request: &InjectRequest<'_>,
-        policy: &SidecarPolicy,
-        user: SidecarUser,
-        record: PodMesh,
-    ) -> Result<Self, InjectError> {
+    fn new(request: &InjectRequest<'_>, policy: &SidecarPolicy, user: SidecarUser, record: PodMesh) -> Self {
         let pod = PodView::new(request.pod);
         let mut plan = Self { record, ..Self::default() };
-        let Some(capture) = plan.record.capture else { return Ok(plan) };
+        let Some(capture) = plan.record.capture else { return plan };
         plan.served_ports = members::served_ports(request);
         plan.port_names = port_names(&pod);
-        let Some(mesh) = policy.spec.mesh.as_ref().filter(|_| capture.redirects()) else { return Ok(plan) };
+        let Some(mesh) = policy.spec.mesh.as_ref().filter(|_| capture.redirects()) else { return plan };
         let open = mesh.access.open_ports(request.namespace, pod.service_account());
         plan.record = PodMesh::transparent(mesh, &request.services.networks());
         let keeps_probes = pod.annotation(REWRITE_PROBES).is_some_and(|value| value == "false");
@@ -104,7 +99,7 @@ impl MeshPlan {
             true => policy.metadata.generation,
             false => pod.sidecar_env(STRICT_GENERATION_ENV_VAR).map(|_| 0),
         };
-        Ok(plan)
+        plan
     }
 
     /// Returns the admission warning if the pod gets less than its policy requests.

@@ -358,7 +358,7 @@ fn inject_opted_in_pod(
                 policy.name_any()
             ));
         }
-        let mesh = MeshPlan::for_injected_pod(request, &policy, template.user)?;
+        let mesh = MeshPlan::for_injected_pod(request, &policy, template.user);
         let traffic = plan_traffic(&policy, template.placement, mesh);
         if traffic.captured.check_tls(recorded).is_err() {
             return start_again();

@@ -1,7 +1,7 @@
 //! Loads policies from files and validates them as `kubectl apply` would.
 
 use std::{
-    fmt::{self, Write as _},
+    fmt,
     path::{Path, PathBuf},
 };
 
@@ -30,7 +30,7 @@ pub enum PolicyError {
     Document(#[from] DocumentError),
     #[error("no SidecarPolicy found in {paths}: pass a file that contains one with --policy")]
     NotFound { paths: String },
-    #[error("{}", format_errors(.0))]
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Invalid(Vec<LocatedFieldError>),
 }
 
@@ -159,12 +159,4 @@ fn locate_error(
     let line = LineIndex::parse(&document.text).find_pointer_line(&format!("{pointer}{}", error.path));
     let line = document.line_offset + line.unwrap_or(1);
     LocatedFieldError { file: path.to_owned(), line, object_name: documents::display_name(object), error }
-}
-
-fn format_errors(errors: &[LocatedFieldError]) -> String {
-    let mut text = String::new();
-    for (index, located) in errors.iter().enumerate() {
-        let _ = write!(text, "{}{located}", if index == 0 { "" } else { "\n" });
-    }
-    text
 }
