@@ -46,6 +46,7 @@ impl ClusterNetworks {
         Self { all: simplify(widened.into_iter().flatten().chain(private)), services }
     }
 
+    #[cfg(any(test, feature = "testing"))]
     pub fn contains(&self, address: IpAddr) -> bool {
         self.all.iter().any(|network| network.contains(address))
     }

@@ -89,6 +89,7 @@ pub(super) struct SidecarTemplate {
 
 /// Returns the template hash that the policy currently yields for a pod with these annotations, ignoring any
 /// rollout.
+#[cfg(any(test, feature = "testing"))]
 pub fn template_hash_for_policy(
     policy: &SidecarPolicy,
     annotations: &BTreeMap<String, String>,
