@@ -8,7 +8,7 @@ use std::{collections::HashMap, net::IpAddr};
 use crds::names::{self, annotations::INJECTED_POLICY, labels};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::{Api, Client, ResourceExt, api::ListParams};
-use operator_diagnosis::sidecars::PodState;
+use operator_diagnosis::{listing::visit_all, sidecars::PodState};
 use operator_injection::index::{ObjectKey, PodInfo, UNFINISHED_PODS_SELECTOR, depends_on_policy};
 
 /// Page size for pod lists. A namespace may have thousands of pods.
@@ -43,21 +43,18 @@ pub(super) async fn fetch_pod_ips(
 ) -> Result<(HashMap<String, IpAddr>, HashMap<String, PodState>), kube::Error> {
     let api = Api::<Pod>::namespaced(client.clone(), &policy.namespace);
     let unfinished = ListParams::default().fields(UNFINISHED_PODS_SELECTOR);
-    let mut params = match group_label {
+    let params = match group_label {
         Some(label) => unfinished.labels(&format!("{}={label}", labels::MAIN_POLICY_NAME)).match_any(),
-        None => unfinished.limit(PAGE_SIZE),
+        None => unfinished,
     };
     let mut addresses = HashMap::new();
     let mut states = HashMap::new();
-    loop {
-        let page = api.list(&params).await?;
-        states.extend(page.items.iter().filter_map(|pod| Some((pod.uid()?, PodState::new(pod)))));
-        addresses.extend(page.items.into_iter().filter_map(|pod| pollable_ip(pod, policy)));
-        match page.metadata.continue_.filter(|token| !token.is_empty()) {
-            Some(token) => params.continue_token = Some(token),
-            None => return Ok((addresses, states)),
-        }
-    }
+    visit_all(&api, params, |pod| {
+        states.extend(pod.uid().map(|uid| (uid, PodState::new(&pod))));
+        addresses.extend(pollable_ip(pod, policy));
+    })
+    .await?;
+    Ok((addresses, states))
 }
 
 /// Returns the pod's UID and IP if it belongs to this policy. Host-network pods and node-local addresses are

@@ -4,6 +4,7 @@
 pub mod dashboard;
 pub mod diagnosis;
 pub mod errors;
+pub mod listing;
 pub mod plain_http;
 pub mod policy_source;
 pub mod sidecars;

@@ -29,10 +29,10 @@ use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::SurveyedPod;
+use crate::listing::{scoped_api, visit_all};
 
 pub const OUT_OF_TIME: &str = "the other pods used up the time limit";
 
-const PAGE_SIZE: u32 = 500;
 const MAX_CONCURRENT_QUERIES: usize = 16;
 /// Timeout for one sidecar's report, and for the lookup of one address.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,17 +71,8 @@ pub struct UnreachablePod {
 impl MeshSurvey {
     /// Adds the pods that have not terminated. Only one page of complete pods is in memory at a time.
     pub async fn list_pods(&mut self, api: &Api<Pod>, params: &ListParams) -> Result<(), kube::Error> {
-        let mut params = params.clone().fields(UNFINISHED_PODS_SELECTOR);
-        // The API server's cache returns everything at once.
-        params.limit = params.resource_version.is_none().then_some(PAGE_SIZE);
-        loop {
-            let page = api.list(&params).await?;
-            self.pods.extend(page.items.into_iter().map(SurveyedPod::new));
-            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-            if params.continue_token.is_none() {
-                return Ok(());
-            }
-        }
+        let params = params.clone().fields(UNFINISHED_PODS_SELECTOR);
+        visit_all(api, params, |pod| self.pods.push(SurveyedPod::new(pod))).await
     }
 
     /// Adds the Services of one namespace or of all. Call this after listing the pods, which stand in for the
@@ -91,14 +82,8 @@ impl MeshSurvey {
         client: &Client,
         namespace: Option<&str>,
     ) -> Result<(), kube::Error> {
-        let (services, slices): (Api<Service>, Api<EndpointSlice>) = match namespace {
-            Some(namespace) => {
-                (Api::namespaced(client.clone(), namespace), Api::namespaced(client.clone(), namespace))
-            }
-            None => (Api::all(client.clone()), Api::all(client.clone())),
-        };
-        let services = services.list(&ListParams::default()).await?;
-        let slices = slices.list(&ListParams::default()).await.ok();
+        let services = scoped_api::<Service>(client, namespace).list(&ListParams::default()).await?;
+        let slices = scoped_api::<EndpointSlice>(client, namespace).list(&ListParams::default()).await.ok();
         let served: Option<BTreeSet<String>> =
             slices.map(|slices| slices.iter().filter_map(served_service).collect());
         for service in services {

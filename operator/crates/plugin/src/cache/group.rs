@@ -12,13 +12,14 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, Pod},
 };
 use kube::{Api, ResourceExt, api::ListParams};
-use operator_diagnosis::sidecars::PodState;
+use operator_diagnosis::{listing::list_all, sidecars::PodState};
 use operator_injection::{
+    index::UNFINISHED_PODS_SELECTOR,
     index::{parse_config, stored_config},
     inject::kv_group::cache_service_name,
 };
 
-use crate::cluster::{connection::Connection, listing::list_all, targets::UNFINISHED_PODS};
+use crate::cluster::connection::Connection;
 
 pub(super) struct Group {
     name: String,
@@ -42,7 +43,7 @@ impl Group {
             "{name:?} is not a group's name: use the members' Helm release, cache.name or policy"
         );
         let selector = format!("{MAIN_POLICY_NAME}={}", names::policy_label(name));
-        let params = ListParams::default().labels(&selector).fields(UNFINISHED_PODS);
+        let params = ListParams::default().labels(&selector).fields(UNFINISHED_PODS_SELECTOR);
         let pods = list_all(&Api::<Pod>::namespaced(client.clone(), namespace), &params).await;
         let pods = pods.context("failed to list the members")?;
 

@@ -3,6 +3,7 @@
 use crds::names::{annotations::POD_IDENTITY, aws};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::{Api, Client, api::ListParams};
+use operator_diagnosis::listing::visit_all;
 use operator_injection::{
     inject::{
         s3::{ROLE_ARN_VARIABLE, S3Usage},
@@ -13,10 +14,7 @@ use operator_injection::{
 use serde_json::{Value, json};
 
 use super::s3_settings::{containers, may_inherit_identity};
-use crate::{
-    cluster::listing::visit_all,
-    manifests::documents::{Document, find_object},
-};
+use crate::manifests::documents::{Document, find_object};
 
 /// EKS's webhook prefers the greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

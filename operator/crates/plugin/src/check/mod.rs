@@ -31,7 +31,7 @@ use kube::{
     api::{ListParams, PostParams},
     client::Body,
 };
-use operator_diagnosis::{diagnosis::Problem, errors::format_error_chain};
+use operator_diagnosis::{diagnosis::Problem, errors::format_error_chain, listing::visit_all};
 use operator_injection::index::NodeInfo;
 use serde::Serialize;
 
@@ -41,7 +41,6 @@ use super::{
     cluster::{
         connection::{self, Connection, ConnectionArgs, ConnectionError},
         error::ClusterError,
-        listing::visit_all,
     },
     finding::{Finding, Severity},
     manifests::policies,

@@ -3,12 +3,9 @@
 use crds::names::annotations::INJECTED_POLICY;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{Client, api::ListParams, core::PartialObjectMeta};
+use operator_diagnosis::listing::{scoped_api, visit_all};
+use operator_injection::index::UNFINISHED_PODS_SELECTOR;
 use serde::Serialize;
-
-use super::{
-    listing::{scoped_api, visit_all},
-    targets::UNFINISHED_PODS,
-};
 
 /// A pod with a sidecar.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -43,7 +40,7 @@ pub(crate) async fn visit_unfinished_pods(
     params: ListParams,
     mut visit: impl FnMut(ObjectMeta),
 ) -> Result<(), kube::Error> {
-    let fields = params.field_selector.iter().map(String::as_str).chain([UNFINISHED_PODS]);
+    let fields = params.field_selector.iter().map(String::as_str).chain([UNFINISHED_PODS_SELECTOR]);
     let fields = fields.collect::<Vec<_>>().join(",");
     visit_all(&scoped_api(client, namespace), params.fields(&fields), |mut pod: PartialObjectMeta<Pod>| {
         pod.metadata.namespace = namespace.map(str::to_owned).or(pod.metadata.namespace);

@@ -6,7 +6,6 @@ pub(super) mod error;
 pub(super) mod health;
 pub(super) mod injected_pods;
 pub(super) mod listeners;
-pub(super) mod listing;
 mod mesh_state;
 pub(super) mod node_agent;
 pub(super) mod observation;

@@ -15,6 +15,7 @@ use k8s_openapi::{
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use operator_diagnosis::{
     diagnosis::{ClusterObjects, NamespaceLabels, PolicyState, Problem, diagnose},
+    listing::{list_all, scoped_api},
     policy_source::{KubePolicySource, PolicySource},
     sidecars::PodState,
     traffic::{MeshSurvey, OUT_OF_TIME, SurveyedPod, fold_edges, merge_edges},
@@ -23,7 +24,6 @@ use operator_injection::index::MaybeParsed;
 use tokio::time::Instant;
 
 use super::{
-    listing::{list_all, scoped_api},
     pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
     workloads,
 };

@@ -10,11 +10,10 @@ use kube::{
 };
 use operator_diagnosis::{
     diagnosis::WorkloadFault,
+    listing::{list_all, scoped_api},
     traffic::{MeshSurvey, Peer},
 };
 use operator_injection::sidecar_report::{sanitize, sanitize_within};
-
-use super::listing::{list_all, scoped_api};
 
 /// The group and kind of each controller, and its prefix in a workload's name.
 const CONTROLLERS: [(&str, &str, &str); 5] = [

@@ -6,7 +6,9 @@ use std::io::{self, Write};
 use crds::names::annotations::INJECTED_POLICY;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, ResourceExt, api::ListParams, core::PartialObjectMeta};
-use operator_diagnosis::{diagnosis::Problem, errors::format_error_chain, traffic::SurveyedPod};
+use operator_diagnosis::{
+    diagnosis::Problem, errors::format_error_chain, listing::visit_all, traffic::SurveyedPod,
+};
 use operator_injection::prediction::Prediction;
 use serde::Serialize;
 use serde_json::json;
@@ -16,7 +18,6 @@ use crate::{
     cluster::{
         connection::Connection,
         error::ClusterError,
-        listing::visit_all,
         observation::{Observation, TIME_LIMIT},
         targets::Target,
     },

@@ -18,6 +18,7 @@ use kube::{
     Api, Client, ResourceExt,
     api::{ListParams, ObjectList},
 };
+use operator_diagnosis::listing::{describe_scope, scoped_api};
 use operator_injection::{
     index::{ClusterPolicyInfo, Index, MaybeParsed, ObjectKey, PolicyInfo},
     inject::{
@@ -33,10 +34,7 @@ use operator_injection::{
 
 use super::{limits, services::ServiceLookup, workloads};
 use crate::{
-    cluster::{
-        listing::{describe_scope, scoped_api},
-        node_agent,
-    },
+    cluster::node_agent,
     finding::Finding,
     manifests::{
         documents::{Document, all_objects},

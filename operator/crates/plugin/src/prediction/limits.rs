@@ -9,7 +9,10 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 use kube::{Api, Client, ResourceExt, api::ListParams};
-use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
+use operator_diagnosis::{
+    listing::{describe_scope, scoped_api},
+    policy_source::{KubePolicySource, PolicySource},
+};
 use operator_injection::{
     index::{ComputeQuotaInfo, LimitRangeInfo},
     inject::{
@@ -21,7 +24,6 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
-    cluster::listing::{describe_scope, scoped_api},
     finding::Finding,
     manifests::documents::{Document, all_objects},
 };

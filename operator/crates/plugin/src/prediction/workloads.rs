@@ -7,18 +7,16 @@ use kube::{
     Client, ResourceExt,
     api::{DynamicObject, ListParams},
 };
+use operator_diagnosis::listing::{describe_scope, visit_all};
 use operator_injection::{
+    index::UNFINISHED_PODS_SELECTOR,
     inject::uninject::without_sidecar,
     prediction::{Workload, WorkloadSource, controller_of},
 };
 use serde_json::{Value, json};
 
 use crate::{
-    cluster::{
-        listing::{describe_scope, visit_all},
-        targets::UNFINISHED_PODS,
-        workloads::controller_api,
-    },
+    cluster::workloads::controller_api,
     finding::Finding,
     manifests::{
         documents::{Document, all_objects},
@@ -96,7 +94,7 @@ pub(super) async fn from_cluster(client: &Client, namespace: Option<&str>) -> (V
         .await;
         unread.extend(listed.err().map(|error| unknown(kind, error)));
     }
-    let unfinished = ListParams::default().fields(UNFINISHED_PODS);
+    let unfinished = ListParams::default().fields(UNFINISHED_PODS_SELECTOR);
     let api = controller_api(client, namespace, "", "Pod");
     let listed = visit_all(&api, unfinished, |pod| add_pod(&mut workloads, &pod)).await;
     unread.extend(listed.err().map(|error| unknown("Pod", error)));

@@ -13,6 +13,8 @@ use kube::{
     api::{DynamicObject, ListParams},
     core::Selector,
 };
+use operator_diagnosis::listing::visit_all;
+use operator_injection::index::UNFINISHED_PODS_SELECTOR;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -21,11 +23,7 @@ pub(crate) use self::kinds::{KINDS, POD, ResourceKind};
 use super::{
     connection::{Connection, ConnectionArgs},
     error::ClusterError,
-    listing::visit_all,
 };
-
-/// Field selector for pods that have not terminated.
-pub(crate) const UNFINISHED_PODS: &str = "status.phase!=Succeeded,status.phase!=Failed";
 
 /// A pod, or an object that has pods.
 #[derive(Debug, PartialEq)]
@@ -153,7 +151,8 @@ impl<'a> Target<'a> {
         let api = Api::<Pod>::namespaced(connection.client.clone(), &connection.namespace);
         let mut ranks = Vec::new();
         let listed =
-            visit_all(&api, params.fields(UNFINISHED_PODS), |pod| ranks.push(PodRank::new(&pod))).await;
+            visit_all(&api, params.fields(UNFINISHED_PODS_SELECTOR), |pod| ranks.push(PodRank::new(&pod)))
+                .await;
         listed.map(|()| ranks).map_err(|error| self.list_error(connection, error))
     }
 

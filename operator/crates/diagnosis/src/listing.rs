@@ -8,19 +8,19 @@ use serde::de::DeserializeOwned;
 
 const PAGE_SIZE: u32 = 500;
 
-pub(crate) fn scoped_api<K>(client: &Client, namespace: Option<&str>) -> Api<K>
+pub fn scoped_api<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
 {
     namespace.map_or_else(|| Api::all(client.clone()), |namespace| Api::namespaced(client.clone(), namespace))
 }
 
-pub(crate) fn describe_scope(namespace: Option<&str>) -> String {
+pub fn describe_scope(namespace: Option<&str>) -> String {
     namespace.map_or_else(|| "all namespaces".to_owned(), |namespace| format!("namespace {namespace}"))
 }
 
 /// Reads all pages of a list.
-pub(crate) async fn list_all<K>(api: &Api<K>, params: &ListParams) -> Result<Vec<K>, kube::Error>
+pub async fn list_all<K>(api: &Api<K>, params: &ListParams) -> Result<Vec<K>, kube::Error>
 where
     K: Clone + DeserializeOwned + Debug,
 {
@@ -30,7 +30,7 @@ where
 }
 
 /// Calls `visit` for each object of a list. Only one page is in memory at a time.
-pub(crate) async fn visit_all<K: Clone + DeserializeOwned + Debug>(
+pub async fn visit_all<K: Clone + DeserializeOwned + Debug>(
     api: &Api<K>,
     mut params: ListParams,
     mut visit: impl FnMut(K),
