@@ -17,7 +17,7 @@ mod signals;
 use std::{future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::Router;
-use futures::{FutureExt, TryFutureExt};
+use futures::{FutureExt, future::OptionFuture};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Client;
 use operator_diagnosis::{errors::format_error_chain, policy_source::KubePolicySource};
@@ -40,7 +40,7 @@ use self::{
     clients::{
         STARTUP_REQUEST_TIMEOUT, deployment_owner_reference, has_endpoint_slices, with_startup_timeout,
     },
-    readiness::{spawn_certificate_watches, track_leader_gauge, track_readiness},
+    readiness::{track_leader_gauge, track_readiness, watch_certificates},
 };
 use crate::{
     certificates::{
@@ -51,7 +51,7 @@ use crate::{
     identity::{self, IdentityLifetimes, IdentitySigner, InvalidLifetimesError},
     lookup::{self, LookupHub, LookupSettings},
     relay::{self, RelayCache},
-    server::{self, ServeError, ServerLimits},
+    server::{self, ServerLimits},
     status_page::{CertificateExpiry, StatusPage, service_graph::ServiceGraph},
     telemetry::{self, Readiness},
     watches::index_watches,
@@ -89,8 +89,6 @@ pub enum RunError {
     ServingCert(#[from] ServingCertError),
     #[error(transparent)]
     IdentityLifetimes(#[from] InvalidLifetimesError),
-    #[error("a listener stopped unexpectedly; the pod restarts")]
-    Serve(#[from] ServeError),
     #[error("{0} exited unexpectedly; this is a bug")]
     TaskExited(&'static str),
     #[error("a task failed; this is a bug")]
@@ -156,7 +154,7 @@ struct Operator {
     leader_tasks: SupervisedTasks,
     leader_election_task: JoinHandle<()>,
     release_lease: CancellationToken,
-    listener_task: JoinHandle<Result<(), ServeError>>,
+    listener_task: JoinHandle<()>,
     close_listeners: CancellationToken,
 }
 
@@ -204,7 +202,7 @@ impl Operator {
         let issuer =
             server::serve(ServerLimits::IDENTITY, sockets.identity, tls, issuer, close(), DRAIN_TIMEOUT);
         let relay = builder.start_relay(sockets.relay, close());
-        let listeners = tokio::spawn(futures::future::try_join3(webhook, issuer, relay).map_ok(|_| ()));
+        let listeners = tokio::spawn(futures::future::join3(webhook, issuer, relay).map(drop));
 
         let OperatorBuilder { readiness, background_tasks, leader_tasks, .. } = builder;
         Ok(Self {
@@ -224,7 +222,7 @@ impl Operator {
         let error = tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
             served = &mut self.listener_task => {
-                return Err(served?.err().map_or(RunError::TaskExited("a listener"), RunError::Serve));
+                return Err(served.map_or_else(RunError::TaskFailed, |()| RunError::TaskExited("a listener")));
             }
             error = self.background_tasks.wait_for_exit() => error,
             error = self.leader_tasks.wait_for_exit(), if !shutdown.is_cancelled() => error,
@@ -242,7 +240,7 @@ impl Operator {
         self.leader_election_task.await?;
         lame_duck.await;
         self.close_listeners.cancel();
-        self.listener_task.await??;
+        self.listener_task.await?;
         info!("the operator has stopped");
         Ok(())
     }
@@ -278,10 +276,10 @@ impl OperatorBuilder {
             SHUTDOWN_READINESS_CHECK,
         ]);
         readiness.set(SHUTDOWN_READINESS_CHECK, true);
-        let process = telemetry::ProcessMetrics::register(registry);
+        let leader_gauge = telemetry::register_replica_metrics(registry);
         let index = Arc::new(Index::with_excluded_namespaces(settings.never_injected_namespaces()));
         index.configure_networks(&args.cluster_networks);
-        controller::metrics::register(registry, &index, &process.leader_gauge);
+        controller::metrics::register(registry, &index, &leader_gauge);
         telemetry::register_watch_metrics(registry, &index.api_health);
         let serving_cert = Arc::new(ServingCert::new()?);
         serving_cert.register_metrics(registry);
@@ -295,7 +293,7 @@ impl OperatorBuilder {
             signer,
             readiness,
             is_leader: leading,
-            leader_gauge: process.leader_gauge,
+            leader_gauge,
             background_tasks: SupervisedTasks::default(),
             leader_tasks: SupervisedTasks::default(),
         })
@@ -383,8 +381,8 @@ impl OperatorBuilder {
             Arc::clone(&self.index),
             Arc::clone(&self.signer),
             secret,
-        )
-        .with_external_ca(self.args.identity_ca_dir.clone());
+            self.args.identity_ca_dir.clone(),
+        );
         self.background_tasks.spawn("the identity CA manager", manager.run(self.is_leader.clone()));
     }
 
@@ -421,7 +419,14 @@ impl OperatorBuilder {
         }
         let names = webhook_object_names(&self.args);
         let watcher = Arc::new(WebhookCertWatcher::default());
-        spawn_certificate_watches(tasks, &self.client, &names, &watcher, &self.serving_cert, &self.readiness);
+        let watches = watch_certificates(
+            self.client.clone(),
+            names.clone(),
+            Arc::clone(&watcher),
+            Arc::clone(&self.serving_cert),
+            self.readiness.clone(),
+        );
+        tasks.spawn("the certificate watches", watches);
         let manager = WebhookCertManager::new(
             self.client.clone(),
             names,
@@ -475,7 +480,7 @@ impl OperatorBuilder {
         &mut self,
         listener: Option<TcpListener>,
         close: CancellationToken,
-    ) -> impl Future<Output = Result<(), ServeError>> + use<> {
+    ) -> OptionFuture<impl Future<Output = ()> + use<>> {
         let server = listener.map(|listener| {
             let cache = Arc::new(RelayCache::default());
             for watch in relay::relay_cache_watches(&self.client, &self.index, &cache) {
@@ -495,12 +500,7 @@ impl OperatorBuilder {
                 DRAIN_TIMEOUT,
             )
         });
-        async move {
-            match server {
-                Some(server) => server.await,
-                None => Ok(()),
-            }
-        }
+        server.into()
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 pub struct WeakMap<K, V>(Mutex<HashMap<K, Weak<V>>>);
@@ -25,7 +25,7 @@ impl<K: Eq + Hash, V> WeakMap<K, V> {
         key: K,
         create: impl FnOnce() -> Result<V, E>,
     ) -> Result<Arc<V>, E> {
-        let mut values = self.lock();
+        let mut values = self.0.lock();
         if let Some(value) = values.get(&key).and_then(Weak::upgrade) {
             return Ok(value);
         }
@@ -35,13 +35,15 @@ impl<K: Eq + Hash, V> WeakMap<K, V> {
         Ok(value)
     }
 
-    /// Returns the values that are still in use.
-    pub fn live_values(&self) -> Vec<Arc<V>> {
-        self.lock().values().filter_map(Weak::upgrade).collect()
+    /// Like [`Self::get_or_try_insert_with`], for a `create` that cannot fail.
+    pub fn get_or_insert_with(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
+        let Ok(value) = self.get_or_try_insert_with(key, || Ok::<_, std::convert::Infallible>(create()));
+        value
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<K, Weak<V>>> {
-        self.0.lock()
+    /// Returns the values that are still in use.
+    pub fn live_values(&self) -> Vec<Arc<V>> {
+        self.0.lock().values().filter_map(Weak::upgrade).collect()
     }
 }
 
