@@ -23,8 +23,10 @@ OFFLINE_MODE = true
 DB_TYPE = sqlite3
 [security]
 INSTALL_LOCK = true
+[oauth2]
+JWT_SECRET = AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA
 [log]
-LEVEL = Error
+LEVEL = Fatal
 logger.router.MODE =
 [cron.update_checker]
 ENABLED = false

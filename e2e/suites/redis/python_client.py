@@ -12,6 +12,6 @@ for line in sys.stdin:
         continue
     pipeline = client.pipeline(transaction=mode == "multi")
     for command in commands:
-        options = {"get": True} if command.startswith("SET ") else {}
+        options = {"SET": {"get": True}, "ZADD": {"as_score": True}}.get(command.split(" ")[0], {})
         pipeline.execute_command(*command.split(" "), **options)
     print([str(reply) for reply in pipeline.execute(raise_on_error=False)])

@@ -17,7 +17,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 use testkit::{
     eventually, injected_sidecar,
-    manifests::{pod, shell_container, with_injection_enabled, with_pod_annotation},
+    manifests::{pod, policy, shell_container, with_injection_enabled, with_pod_annotation},
 };
 
 #[tokio::test]
@@ -112,6 +112,23 @@ async fn only_pod_keeps_its_data_through_a_kill_and_a_blocked_rollout() -> Resul
         }
         ensure!(ns.wait_for_rollout("web").await?[0].name_any() != old.name_any());
         eventually(REPLICATION_TIMEOUT, "the key after the rollout", is_kept).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn first_store_does_not_wait_for_ready_pods_that_have_none() -> Result<()> {
+    with_namespace("first", async |ns| {
+        ns.apply_policy(&policy("web", &[])).await?;
+        let plain = with_injection_enabled(pod("plain", &["sleep"]));
+        ns.apply(&[plain]).await?;
+        ns.wait_for_pod_ready("plain").await?;
+        let mut store = kv_policy("shop");
+        store["spec"]["kv"]["name"] = json!("web");
+        ns.apply_policy(&store).await?;
+        ns.apply(&[with_pod_annotation(heartbeat_deployment("web", 1), names::annotations::POLICY, "shop")])
+            .await?;
+        ns.wait_for_rollout("web").await.map(drop)
     })
     .await
 }

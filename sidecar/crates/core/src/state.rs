@@ -31,7 +31,7 @@ pub const MESH_ACCESS_FILE: &str = "mesh-access.json";
 pub const MESH_LOOKUPS_FILE: &str = "mesh-lookups.jsonl";
 pub const TEMPLATE_KEYS_FILE: &str = "template-keys.json";
 const KV_CLOCK_FILE: &str = "kv.clock";
-const KV_VOLUME_KEY_FILE: &str = "kv.key";
+pub const KV_VOLUME_KEY_FILE: &str = "kv.key";
 const BACKEND_SET_FILE_PREFIX: &str = "set-";
 
 /// An optional directory for state that persists across restarts.
@@ -110,14 +110,6 @@ impl StateDir {
     /// must save a new bound before the clock reaches this one.
     pub fn save_kv_clock_upper_bound(&self, bound: u64) {
         self.save_file(KV_CLOCK_FILE, bound.to_string().as_bytes());
-    }
-
-    pub fn save_kv_volume_key(&self, key: &[u8]) {
-        self.save_file(KV_VOLUME_KEY_FILE, key);
-    }
-
-    pub fn load_kv_volume_key(&self) -> Option<Vec<u8>> {
-        self.load_file(KV_VOLUME_KEY_FILE)
     }
 
     pub fn load_kv_clock_upper_bound(&self) -> Option<u64> {

@@ -10,11 +10,15 @@ use crds::{
 use ring::rand::{SystemRandom, generate};
 use sha2::{Digest, Sha256};
 use sidecar_base::{problem::Problem, watched_file::WatchedFile};
-use sidecar_core::{discovery::BackendSetReceiver, state::StateDir};
+use sidecar_core::{
+    discovery::BackendSetReceiver,
+    state::{KV_VOLUME_KEY_FILE, StateDir},
+};
 use sidecar_net::tls::{self, MutualTls, TrustedPeers};
 use tokio::{sync::watch, task::spawn_blocking};
 
 use super::{
+    bucket::{Bucket, S3Bucket},
     peers::{PeerTrust, SharedKey},
     seal::SealKey,
 };
@@ -61,13 +65,13 @@ impl SnapshotSettings {
     /// Returns the settings for a directory that lasts as long as the pod. Its files are on the node's disk, so they are
     /// encrypted with a key in `state`, which is in memory. Files whose key is gone are removed.
     pub(super) fn for_pod_volume(directory: PathBuf, state: &StateDir) -> io::Result<Self> {
-        let secret = match state.load_kv_volume_key() {
+        let secret = match state.load_file(KV_VOLUME_KEY_FILE) {
             Some(secret) => secret,
             None => {
                 fs::read_dir(&directory)?.try_for_each(|entry| fs::remove_file(entry?.path()))?;
                 let secret: [u8; 32] =
                     generate(&SystemRandom::new()).map_err(|_| io::ErrorKind::Other)?.expose();
-                state.save_kv_volume_key(&secret);
+                state.save_file(KV_VOLUME_KEY_FILE, &secret);
                 secret.into()
             }
         };
@@ -87,6 +91,8 @@ impl PartialEq for SnapshotSettings {
 
 /// Checks that the files referenced by `config` can be loaded.
 pub fn validate_config(config: &KvStore, tls: &tls::TlsStore) -> Result<(), Problem> {
+    let bucket = config.snapshot_bucket.iter().try_for_each(|bucket| S3Bucket::new(bucket).open().map(drop));
+    bucket.map_err(|problem| problem.with_path_prefix("kv.snapshotBucket"))?;
     StoreSettings::load(config, watch::Sender::default().subscribe(), tls).map(drop)
 }
 

@@ -17,7 +17,7 @@ const INITIAL_SYNC_TIMEOUT_MULTIPLIER: u32 = 4;
 /// What discovery knows about a member's pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PodState {
-    /// Its store runs, so a refused connection is the work of a firewall.
+    /// Its sidecar runs, so a refused connection may be the work of a firewall.
     Ready,
     /// It is being deleted, as are the pods of a lost node.
     Terminating,
@@ -103,8 +103,8 @@ impl StartupState {
 }
 
 impl Node {
-    pub fn set_pod_states(&mut self, states: BTreeMap<SocketAddr, PodState>) {
-        self.startup.pod_states = states;
+    pub fn pod_states(&mut self) -> &mut BTreeMap<SocketAddr, PodState> {
+        &mut self.startup.pod_states
     }
 
     /// Lets the node start after `max_wait`, even if a member that does not respond may have data.

@@ -18,7 +18,7 @@ fn cut_off(size: usize) -> World {
 
 fn set_pod_state(world: &mut World, state: Option<PodState>) {
     let states = state.map(|state| (world.hosts[0].address, state));
-    world.with_node(1, |node, _| node.set_pod_states(states.into_iter().collect()));
+    world.with_node(1, |node, _| node.pod_states().extend(states));
 }
 
 #[test]

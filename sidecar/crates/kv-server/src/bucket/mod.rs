@@ -13,9 +13,9 @@ use gossip::{Completeness, SnapshotMerge};
 use sidecar_base::problem::Problem;
 use tokio::{sync::Mutex, time::sleep};
 
-pub(super) use self::objects::S3Bucket;
+pub(super) use self::objects::{Bucket, S3Bucket};
 use self::{
-    objects::{Bucket, Objects},
+    objects::Objects,
     transfer::{DownloadError, Snapshot, Transfer},
 };
 use super::local::LocalStore;

@@ -20,14 +20,16 @@ use std::{
     time::Duration,
 };
 
+use crds::names::ADMIN_PORT;
 use gossip::{CloseReason, ConnectFailure, ConnectionId, NodeOutput, PodState};
 use sidecar_base::problem::Problem;
 use sidecar_core::{balance::Endpoint, discovery::BackendSetReceiver};
 use sidecar_net::{Socket, WorkerQueue, limits::LogThrottle, tls::ClientAuthRegistry};
 use tokio::{
+    net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinSet, spawn_local, yield_now},
-    time::Instant,
+    time::{Instant, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -44,6 +46,8 @@ const SPARE_INBOUND_CONNECTIONS: usize = 256;
 
 /// Maximum number of peers from which a large frame is read at the same time.
 const MAX_CONCURRENT_LARGE_FRAMES: usize = 8;
+
+const FIREWALL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Manages all peer connections.
 pub(super) struct PeerManager {
@@ -169,7 +173,7 @@ impl PeerManager {
         loop {
             let set = Arc::clone(&backends.borrow_and_update());
             if set.synced {
-                self.local_store.node().set_pod_states(set.endpoints.iter().filter_map(pod_state).collect());
+                *self.local_store.node().pod_states() = set.endpoints.iter().filter_map(pod_state).collect();
                 let addresses = set.endpoints.iter().filter_map(|endpoint| endpoint.address.ip());
                 self.set_members(addresses.collect(), is_partial_membership);
             }
@@ -266,7 +270,19 @@ impl PeerManager {
                 }
                 self.local_store.node().on_connect_failed(self.local_store.now(), address, failure);
                 self.process_outputs();
+                if failure == ConnectFailure::NotRunning {
+                    self.check_for_firewall(address).await;
+                }
             }
+        }
+    }
+
+    /// Stops waiting for a ready pod that has refused a connection, if its sidecar accepts others and so has no store.
+    async fn check_for_firewall(&self, address: SocketAddr) {
+        let is_awaited = self.local_store.node().awaited_members().contains(&address);
+        let admin = TcpStream::connect((address.ip(), ADMIN_PORT));
+        if is_awaited && matches!(timeout(FIREWALL_CHECK_TIMEOUT, admin).await, Ok(Ok(_))) {
+            self.local_store.node().pod_states().remove(&address);
         }
     }
 
