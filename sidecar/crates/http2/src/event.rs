@@ -31,6 +31,7 @@ pub enum ResetCause {
     Unprocessed,
     /// The peer violated the protocol on this stream.
     ProtocolViolation,
-    /// The response headers or the trailers exceed [`MAX_HEADER_LIST_BYTES`](crate::MAX_HEADER_LIST_BYTES).
+    /// The response headers or the trailers exceed
+    /// [`MAX_HEADER_LIST_BYTES`](crate::head::MAX_HEADER_LIST_BYTES).
     HeaderSize,
 }

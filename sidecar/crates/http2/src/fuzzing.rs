@@ -5,9 +5,10 @@
 use std::time::Instant;
 
 use crate::{
-    Connection, DecodedHead, Event, HeaderField, HeaderWriter, MAX_FIELDS, MAX_HEADER_LIST_BYTES, PREFACE,
-    PseudoHeaders, Reason, Settings,
+    Connection, DecodedHead, Event, HeaderField, HeaderWriter, MAX_FIELDS, PREFACE, PseudoHeaders, Reason,
+    Settings,
     frame::{self, FRAME_HEADER_LEN, FrameHeader, MAX_PAYLOAD_LEN},
+    head::MAX_HEADER_LIST_BYTES,
 };
 
 const SETTINGS: Settings = Settings { extended_connect: true, ..Settings::with_max_streams(20) };

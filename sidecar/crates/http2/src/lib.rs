@@ -26,7 +26,6 @@ pub use connection::{Connection, HeaderWriter, Keepalive, PseudoHeaders, Setting
 pub use error::{Error, PeerLimit, Reason};
 pub use event::{Event, ResetCause};
 pub use frame::PREFACE;
-pub(crate) use head::MAX_HEADER_LIST_BYTES;
 pub use head::{DecodedHead, HeaderField, MAX_FIELDS};
 pub use names::HeaderId;
 pub use streams::StreamId;

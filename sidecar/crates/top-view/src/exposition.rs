@@ -29,6 +29,7 @@ impl<'a> Sample<'a> {
 }
 
 /// Parses all samples in document order.
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn parse_samples(text: &str) -> Result<Vec<Sample<'_>>, ExpositionError> {
     let mut samples = Vec::new();
     for_each_sample(text, |sample| samples.push(sample)).map(|()| samples)
