@@ -26,7 +26,8 @@ pub struct ConnectionLogger {
 /// The access log entry for one connection or session.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LogRecord<'a> {
-    pub(super) kind: RecordKind,
+    /// `Connection` for TCP, and `Session` for UDP.
+    pub(super) kind: &'static str,
     pub(super) listener: &'a str,
     /// `None` for Unix socket clients.
     pub(super) client: Option<SocketAddr>,
@@ -50,13 +51,6 @@ pub(super) struct LogRecord<'a> {
     pub(super) cause: Option<&'a str>,
     /// `None` for UDP, and for a client that never asked for a backend.
     pub(super) outcome: Option<Outcome>,
-}
-
-/// Whether a log entry describes a TCP connection or a UDP session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RecordKind {
-    Connection,
-    Session,
 }
 
 impl ConnectionLogger {
@@ -96,7 +90,7 @@ fn write_line(out: &mut Vec<u8>, format: AccessLogFormat, time: &[u8], record: &
     line.write_text("backend", record.backend.map(str::as_bytes));
     line.write_number("tries", Some(record.attempts.into()));
     line.write_unescaped("cause", record.cause.map(str::as_bytes));
-    line.write_unescaped("kind", Some(record.kind.name()));
+    line.write_unescaped("kind", Some(record.kind.as_bytes()));
     if let Some(id) = record.client_id {
         line.write_text("clientId", Some(id.as_bytes()));
     }
@@ -104,15 +98,6 @@ fn write_line(out: &mut Vec<u8>, format: AccessLogFormat, time: &[u8], record: &
         line.write_unescaped("outcome", Some(outcome.label().as_bytes()));
     }
     line.finish();
-}
-
-impl RecordKind {
-    fn name(self) -> &'static [u8] {
-        match self {
-            Self::Connection => b"Connection",
-            Self::Session => b"Session",
-        }
-    }
 }
 
 #[cfg(test)]
@@ -131,7 +116,7 @@ mod tests {
     fn json_and_text_have_same_fields() {
         let backend = "10.0.0.7:5432";
         let record = LogRecord {
-            kind: RecordKind::Connection,
+            kind: "Connection",
             listener: "db",
             client: Some(([127, 0, 0, 1], 40000).into()),
             host: Some("db.example.com"),

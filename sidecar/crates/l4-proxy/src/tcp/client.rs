@@ -39,11 +39,11 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, mut accepted: AcceptedConnectio
     let settings = worker.settings();
     let record = AccessLogRecorder::new(&worker, settings.access_log.as_ref());
     let policy = settings.client_policy().map(|policy| policy.id());
-    let EstablishedClient { mut client, request, addresses, permit: slot } =
-        match handshake(&worker, &settings, accepted, &record).await {
-            Ok(opened) => opened,
-            Err(error) => return record_handshake_error(&worker, &record, &error),
-        };
+    let (mut client, request, addresses, slot) = match handshake(&worker, &settings, accepted, &record).await
+    {
+        Ok(opened) => opened,
+        Err(error) => return record_handshake_error(&worker, &record, &error),
+    };
     let ClientStartup { mut startup, mut speaks_postgres, server_name: name } = match request {
         ClientRequest::Connect(opening) => opening,
         ClientRequest::Cancel(key) => {
@@ -112,7 +112,7 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, mut accepted: AcceptedConnectio
                     return record.finish(None);
                 }
                 record.set_outcome(outcome::record_failure(&worker, &mut tried, cause, is_health_check));
-                record.set_backend(tried.last(), tried.attempt_count());
+                record.set_backend(tried.last.as_ref(), tried.attempts);
                 record.finish(Some(cause));
                 worker.record_rejection(cause);
                 let picker = worker.picker();
@@ -136,7 +136,7 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, mut accepted: AcceptedConnectio
                 FirstMessage::Other => {}
             }
         }
-        record.set_backend(Some(backend), tried.attempt_count());
+        record.set_backend(Some(backend), tried.attempts);
         record.mark_connected();
         if let Some(response) = connection.ssl_request_response {
             worker.cancel_keys.record_tls_response(response);
@@ -212,14 +212,6 @@ fn record_handshake_error(worker: &TcpWorker, record: &AccessLogRecorder<'_>, er
     worker.counters.calls.record_handshake_error(error, worker.settings().tls.as_deref());
 }
 
-/// A client that has completed its handshake.
-struct EstablishedClient {
-    client: Stream,
-    request: ClientRequest,
-    addresses: Option<ProxiedAddresses>,
-    permit: ConnectionPermit,
-}
-
 /// Performs the downstream handshake: reads the PROXY protocol header, then negotiates TLS, either directly
 /// or after an SSLRequest.
 async fn handshake(
@@ -227,7 +219,7 @@ async fn handshake(
     settings: &ConnectionSettings,
     accepted: AcceptedConnection,
     record: &AccessLogRecorder<'_>,
-) -> io::Result<EstablishedClient> {
+) -> io::Result<(Stream, ClientRequest, Option<ProxiedAddresses>, ConnectionPermit)> {
     let (mut socket, slot) = accepted.register()?;
     socket.reset_if_killed();
     record.set_client_address(|| socket.peer_address());
@@ -258,7 +250,7 @@ async fn handshake(
         (None, None) => (socket.into(), ClientRequest::Connect(ClientStartup::default())),
     };
     record.set_tls_info(&client);
-    Ok(EstablishedClient { client, request, addresses, permit: slot })
+    Ok((client, request, addresses, slot))
 }
 
 /// Forwards a client's CancelRequest and returns the failure cause, if any. Like a PostgreSQL server, it

@@ -65,8 +65,8 @@ pub(super) struct ConnectRace<'a, 'b> {
 pub(super) struct TriedBackends {
     log: AttemptLog,
     /// The backend that accepted the connection, or else that of the latest attempt.
-    last: Option<Arc<Backend<BackendCounters>>>,
-    attempts: u32,
+    pub(super) last: Option<Arc<Backend<BackendCounters>>>,
+    pub(super) attempts: u32,
     /// Why the latest failed attempt could not connect.
     pub(super) last_error: Option<Box<Cause>>,
     /// Whether the client has disconnected while it was waiting for a backend.
@@ -74,15 +74,6 @@ pub(super) struct TriedBackends {
 }
 
 impl TriedBackends {
-    pub(super) fn last(&self) -> Option<&Arc<Backend<BackendCounters>>> {
-        self.last.as_ref()
-    }
-
-    /// Returns the total number of attempts.
-    pub(super) fn attempt_count(&self) -> u32 {
-        self.attempts
-    }
-
     /// Returns `true` if the mesh's access rules have rejected the latest failed attempt.
     pub(super) fn was_denied(&self) -> bool {
         self.last_error.as_ref().is_some_and(|cause| cause.code == Code::CallsDenied)
@@ -91,13 +82,6 @@ impl TriedBackends {
 
 /// A slot on the picked backend, or what to do instead of connecting.
 type Picked = Result<InFlightGuard<BackendCounters>, NextAttempt>;
-
-/// The outcome of one connection attempt.
-struct ConnectAttempt {
-    in_flight: InFlightGuard<BackendCounters>,
-    result: io::Result<(Stream, Option<u8>)>,
-    elapsed: Duration,
-}
 
 impl<'a, 'b> ConnectRace<'a, 'b> {
     pub(super) fn new(
@@ -169,7 +153,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
                 next = self.try_pick_backend().ok();
                 continue;
             };
-            let ConnectAttempt { in_flight, result, elapsed } = finished?;
+            let (in_flight, result, elapsed) = finished?;
             let backend = in_flight.backend();
             if let Err(error) = &result {
                 let code =
@@ -202,7 +186,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
                     self.tried.log.record(backend, AttemptFailure::Denied);
                 }
                 Err(error) => {
-                    self.record_failure(&in_flight, &error, elapsed);
+                    self.record_failure(backend, &error, elapsed);
                     let failure = if is_unreachable(&error) {
                         AttemptFailure::ConnectFailed
                     } else {
@@ -217,13 +201,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         }
     }
 
-    fn record_failure(
-        &self,
-        in_flight: &InFlightGuard<BackendCounters>,
-        error: &io::Error,
-        elapsed: Duration,
-    ) {
-        let backend = in_flight.backend();
+    fn record_failure(&self, backend: &Backend<BackendCounters>, error: &io::Error, elapsed: Duration) {
         backend.metrics.record_connect_failure();
         backend.record_outcome(AttemptOutcome::ConnectFailed, elapsed);
         if error.kind() == io::ErrorKind::TimedOut {
@@ -359,10 +337,10 @@ async fn attempt_connect(
     requests_tls: bool,
     mesh_call: Option<CallAddresses>,
     settings: &ConnectionSettings,
-) -> ConnectAttempt {
+) -> (InFlightGuard<BackendCounters>, io::Result<(Stream, Option<u8>)>, Duration) {
     let start = Instant::now();
     let result = connect_backend(in_flight.backend(), hops, preface, requests_tls, mesh_call, settings).await;
-    ConnectAttempt { in_flight, result, elapsed: start.elapsed() }
+    (in_flight, result, start.elapsed())
 }
 
 async fn connect_backend(

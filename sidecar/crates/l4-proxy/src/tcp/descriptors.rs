@@ -6,6 +6,8 @@ const LISTENER_LABELS: &[&str] = &["listener"];
 const BACKEND_LABELS: &[&str] = &["listener", "backend"];
 
 crds::metrics! {
+    pub(super) const LISTENER_METRICS;
+
     pub(super) CLIENT_CONNECTIONS: Gauge = "sidecar_tcp_connections", LISTENER_LABELS,
         "Open client connections, including those waiting for a backend",
         "When file descriptor or memory usage grows: it should track the size of the clients' connection pools";
@@ -28,6 +30,16 @@ crds::metrics! {
         "Duration of client connections, from accept to close",
         "To tell long-lived pooled connections from applications that connect for each query";
 
+    pub(super) SERVING_SITE: Gauge = "sidecar_tcp_serving_site", &["listener", "site"],
+        "Zero-based failover position of the site that receives new traffic, for a listener with `sites`",
+        "A value above 0 means that the first site is down and traffic has failed over";
+
+    pub(super) FAILOVERS: Counter = "sidecar_tcp_failovers", &["listener"],
+        "Number of times traffic moved to another site, including failbacks to the first one",
+        "To detect past failovers and flapping sites";
+}
+
+crds::metrics! {
     pub(super) BACKEND_CONNECTIONS_OPENED: Counter = "sidecar_tcp_backend_connected", BACKEND_LABELS,
         "Connections opened to the backend on behalf of a client",
         "For the rate of new connections and their distribution across backends";
@@ -47,14 +59,6 @@ crds::metrics! {
     pub(super) BACKEND_CONNECTIONS: Gauge = "sidecar_tcp_backend_connections", BACKEND_LABELS,
         "Connections to the backend that are open or being opened",
         "When a server runs out of connections, or to spot uneven load";
-
-    pub(super) SERVING_SITE: Gauge = "sidecar_tcp_serving_site", &["listener", "site"],
-        "Zero-based failover position of the site that receives new traffic, for a listener with `sites`",
-        "A value above 0 means that the first site is down and traffic has failed over";
-
-    pub(super) FAILOVERS: Counter = "sidecar_tcp_failovers", &["listener"],
-        "Number of times traffic moved to another site, including failbacks to the first one",
-        "To detect past failovers and flapping sites";
 }
 
 pub(super) static BACKEND_HEALTH_METRICS: HealthMetrics =

@@ -42,6 +42,7 @@ const SMALL_READS_TO_END_BULK_TRANSFER: u8 = 4;
 const BYTES_BEFORE_SPLICE_RETRY: u64 = 4 * 1024 * 1024;
 
 /// Forwards bytes in one direction of a connection.
+#[derive(Default)]
 pub(super) struct Flow {
     pending: PendingData,
     state: FlowState,
@@ -58,9 +59,9 @@ pub(super) struct Flow {
     start_splicing_at_bytes: u64,
     /// Whether the sink may hold buffered data that it has not sent yet, as a TLS stream can.
     needs_flush: bool,
-    /// Whether the source may close without sending any data. If `false`, such an EOF fails with
-    /// [`FlowError::EofWithoutData`] instead of being forwarded.
-    allows_eof_without_data: bool,
+    /// Whether EOF before the source's first byte fails with [`FlowError::EofWithoutData`] instead of being
+    /// forwarded.
+    rejects_eof_without_data: bool,
     /// Whether the source's first message says that it wants no reply.
     declines_reply: bool,
     /// Whether the source's data stays in its socket because the sink cannot send it yet.
@@ -73,8 +74,9 @@ pub(super) struct Flow {
     sasl_mechanism_filter: Option<SaslFilter>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum PendingData {
+    #[default]
     Empty,
     Buffered(Buffer),
     Piped(Pipe),
@@ -82,8 +84,9 @@ enum PendingData {
     Urgent(u8),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum FlowState {
+    #[default]
     Open,
     /// The source reached EOF, but the sink has not been shut down yet.
     Closing,
@@ -91,9 +94,10 @@ enum FlowState {
 }
 
 /// How EOF is signaled to the sink.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum CloseMode {
     /// Shut down the write half. The peer can keep sending.
+    #[default]
     HalfClose,
     /// Do not shut down the write half, because the connection is about to close, which signals EOF anyway. A
     /// TLS stream is still shut down, so that it sends close_notify.
@@ -118,56 +122,40 @@ pub(super) enum FlowError {
 }
 
 impl Flow {
-    pub(super) fn new() -> Self {
-        Self {
-            pending: PendingData::Empty,
-            state: FlowState::Open,
-            bytes_read: 0,
-            bytes_written: 0,
-            bulk_transfer_bytes: 0,
-            consecutive_small_reads: 0,
-            start_splicing_at_bytes: SPLICE_THRESHOLD,
-            needs_flush: false,
-            allows_eof_without_data: true,
-            declines_reply: false,
-            is_source_held_back: false,
-            close_mode: CloseMode::HalfClose,
-            stall_guard: StallGuard::default(),
-            cancel_key_observer: None,
-            sasl_mechanism_filter: None,
-        }
-    }
-
     /// Creates a flow that first forwards `bytes`, which were already read from the source.
-    pub(super) fn with_initial_bytes(bytes: &[u8]) -> Self {
+    pub(super) fn new(bytes: &[u8]) -> Self {
+        if bytes.is_empty() {
+            return Self::default();
+        }
         let buffer = Buffer::from_slice(bytes);
         Self {
             bytes_read: buffer.filled().len() as u64,
             pending: PendingData::Buffered(buffer),
             declines_reply: declines_reply(bytes),
-            ..Self::new()
+            ..Self::default()
         }
     }
 
-    /// Sets an observer that inspects the first bytes as they are forwarded.
-    pub(super) fn with_cancel_key_observer(self, observer: Option<BackendKeyObserver>) -> Self {
-        Self { cancel_key_observer: observer.map(Box::new), ..self }
-    }
-
-    /// If `enabled`, removes the channel-binding SASL mechanisms that a PostgreSQL server offers, since a
-    /// plaintext client cannot use them.
-    pub(super) fn strip_channel_binding(self, enabled: bool) -> Self {
-        Self { sasl_mechanism_filter: enabled.then(SaslFilter::default), ..self }
-    }
-
-    /// Makes EOF before the first byte fail with [`FlowError::EofWithoutData`], until
-    /// [`allow_eof_without_data`](Self::allow_eof_without_data) is called.
-    pub(super) fn reject_eof_without_data(self) -> Self {
-        Self { allows_eof_without_data: false, ..self }
+    /// Creates a flow from a backend, whose EOF before the first byte fails with [`FlowError::EofWithoutData`]
+    /// until [`Self::allow_eof_without_data`] is called.
+    ///
+    /// `observer` inspects the first bytes as they are forwarded. `strip_channel_binding` removes the
+    /// channel-binding SASL mechanisms that a PostgreSQL server offers, since a plaintext client cannot use them.
+    pub(super) fn for_backend(
+        bytes: &[u8],
+        observer: Option<BackendKeyObserver>,
+        strip_channel_binding: bool,
+    ) -> Self {
+        Self {
+            rejects_eof_without_data: true,
+            cancel_key_observer: observer.map(Box::new),
+            sasl_mechanism_filter: strip_channel_binding.then(SaslFilter::default),
+            ..Self::new(bytes)
+        }
     }
 
     pub(super) fn allow_eof_without_data(&mut self) {
-        self.allows_eof_without_data = true;
+        self.rejects_eof_without_data = false;
     }
 
     /// Makes this flow close both connections when it reaches EOF, instead of half-closing. Called when the
@@ -234,7 +222,7 @@ impl Flow {
             ready!(self.poll_write_pending(context, source, sink)).map_err(FlowError::Sink)?;
             match self.state {
                 FlowState::Open => ready!(self.poll_read_from_source(context, source, sink))?,
-                FlowState::Closing if self.bytes_read == 0 && !self.allows_eof_without_data => {
+                FlowState::Closing if self.bytes_read == 0 && self.rejects_eof_without_data => {
                     return Poll::Ready(Err(FlowError::EofWithoutData));
                 }
                 FlowState::Closing if self.close_mode == CloseMode::Reset => self.state = FlowState::Closed,

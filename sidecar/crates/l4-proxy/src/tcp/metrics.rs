@@ -69,21 +69,10 @@ pub fn has_live_backend(metrics: &Metrics) -> bool {
 
 /// Lists the TCP metrics for the reference documentation.
 pub(crate) fn metric_group() -> MetricGroup {
-    let listeners = [
-        &descriptors::CLIENT_CONNECTIONS,
-        &descriptors::QUEUED_CLIENTS,
-        &descriptors::OUTCOMES,
-        &descriptors::FAILED_CONNECTIONS,
-        &descriptors::CONNECTION_DURATION,
-        &descriptors::SERVING_SITE,
-        &descriptors::FAILOVERS,
-    ]
-    .into_iter();
-    let backends = BACKEND_METRICS
-        .iter()
-        .map(|backend| backend.metric)
-        .chain(descriptors::BACKEND_HEALTH_METRICS.all_metrics());
-    MetricGroup { title: "TCP listeners and their backends", metrics: listeners.chain(backends).collect() }
+    let mut metrics = descriptors::LISTENER_METRICS.to_vec();
+    metrics.extend(BACKEND_METRICS.iter().map(|backend| backend.metric));
+    metrics.extend(descriptors::BACKEND_HEALTH_METRICS.all_metrics());
+    MetricGroup { title: "TCP listeners and their backends", metrics }
 }
 
 static BACKEND_METRICS: [BackendMetric<BackendCounters>; 5] = [

@@ -11,7 +11,8 @@ pub(super) struct OpenConnection {
     pub(super) backend_id: u64,
     /// When data was last transferred.
     pub(super) last_active: Cell<Instant>,
-    /// Whether the client probably expects a response: it sent data last, or one side has reached EOF.
+    /// Whether the client probably expects a response: it sent data last, or one side has reached EOF. This
+    /// is a heuristic, since the protocol is unknown.
     pub(super) awaiting_response: Cell<bool>,
     /// Whether either socket is unwritable, in which case data may still be undelivered. Only tracked if
     /// rebalancing is enabled.

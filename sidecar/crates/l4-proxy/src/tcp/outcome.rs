@@ -31,10 +31,10 @@ pub(super) fn record_failure(
     let last_error = tried.last_error.take().map(|cause| *cause);
     // A backend whose role check is denied gets no attempt, but would deny this client too.
     let backend =
-        tried.last().or_else(|| picker.backends.iter().find(|backend| backend.health().is_denied()));
+        tried.last.as_ref().or_else(|| picker.backends.iter().find(|backend| backend.health().is_denied()));
     let is_denied = match &last_error {
         Some(cause) => cause.code == Code::CallsDenied,
-        None => tried.last().is_none() && backend.is_some(),
+        None => tried.last.is_none() && backend.is_some(),
     };
     let outcome = match failure {
         FailureCause::NoRoute | FailureCause::Overloaded => Outcome::Refused,

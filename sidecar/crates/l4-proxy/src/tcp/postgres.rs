@@ -118,16 +118,10 @@ impl TlsNegotiation {
                 }
                 // Pass the TLS negotiation through to the backend without decrypting it.
                 (InitialMessage::SslRequest, client @ Stream::Plain(_), None) if !self.uses_backend_tls => {
-                    return Ok((
-                        client,
-                        ClientRequest::Connect(ClientStartup::new(header.to_vec(), true, true)),
-                    ));
+                    return Ok((client, ClientRequest::connect(header.to_vec(), true, true)));
                 }
                 (InitialMessage::DirectTls, client @ Stream::Plain(_), None) if !self.uses_backend_tls => {
-                    return Ok((
-                        client,
-                        ClientRequest::Connect(ClientStartup::new(header.to_vec(), false, false)),
-                    ));
+                    return Ok((client, ClientRequest::connect(header.to_vec(), false, false)));
                 }
                 (InitialMessage::SslRequest | InitialMessage::GssRequest, mut client, _) => {
                     decline_encryption(&mut client).await?;
@@ -151,7 +145,7 @@ impl TlsNegotiation {
                         send_error(&mut client, SQLSTATE_NOT_AUTHORIZED, message).await;
                         return Err(io::Error::new(io::ErrorKind::InvalidData, "client did not request TLS"));
                     }
-                    return Ok((client, ClientRequest::Connect(ClientStartup::new(startup, false, true))));
+                    return Ok((client, ClientRequest::connect(startup, false, true)));
                 }
                 (InitialMessage::DirectTls, ..) => return Err(InitialMessageError::NotPostgres.into()),
             };
@@ -160,13 +154,10 @@ impl TlsNegotiation {
     }
 }
 
-impl ClientStartup {
-    fn new(bytes: Vec<u8>, requests_tls: bool, speaks_postgres: bool) -> Self {
-        Self {
-            startup: StartupBytes { bytes, is_replay_unsafe: false, requests_tls },
-            speaks_postgres,
-            server_name: None,
-        }
+impl ClientRequest {
+    fn connect(bytes: Vec<u8>, requests_tls: bool, speaks_postgres: bool) -> Self {
+        let startup = StartupBytes { bytes, is_replay_unsafe: false, requests_tls };
+        Self::Connect(ClientStartup { startup, speaks_postgres, server_name: None })
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
     counters::{BackendCounters, FailureCause},
     worker::TcpWorker,
 };
-use crate::access::{ConnectionLogger, LogRecord, RecordKind};
+use crate::access::{ConnectionLogger, LogRecord};
 
 /// The cause shown in the access log if a connection's task was aborted, for example at the end of a drain.
 const TASK_ABORTED_CAUSE: &str = "CutOff";
@@ -114,7 +114,7 @@ impl Drop for AccessLogRecorder<'_> {
         self.worker.log(
             &context.access_log,
             &LogRecord {
-                kind: RecordKind::Connection,
+                kind: "Connection",
                 listener: &self.worker.listener_name,
                 client: context.client,
                 host: context.server_name.as_deref(),

@@ -51,7 +51,7 @@ pub(super) struct RelayError {
 /// Relays two connections that belong to no listener, with no retries or idle timeout. Counts the outcome on the
 /// edge to `peer`.
 pub async fn relay(mut client: Stream, server: Stream, peer: Option<&TunnelPeer>) {
-    let mut relay = Relay::new(&mut client, server, Flow::new(), Flow::new());
+    let mut relay = Relay::new(&mut client, server, Flow::default(), Flow::default());
     let mut watched = peer.map(|peer| (peer, ReplyWatch::new(Instant::now())));
     let forwarding = poll_fn(|context| {
         let result = relay.poll(context);

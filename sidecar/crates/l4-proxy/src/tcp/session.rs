@@ -3,6 +3,7 @@
 
 use std::{
     future::poll_fn,
+    rc::Rc,
     sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
@@ -108,18 +109,13 @@ impl<'a> Session<'a> {
         let observer =
             inspect_postgres.then(|| BackendKeyObserver::new(&worker.cancel_keys, in_flight.backend()));
         let strip_channel_binding = inspect_postgres && server.is_tls() && !client.is_tls();
-        let new_flow =
-            |bytes: &[u8]| if bytes.is_empty() { Flow::new() } else { Flow::with_initial_bytes(bytes) };
-        let to_client = new_flow(tls_response.as_slice())
-            .reject_eof_without_data()
-            .with_cancel_key_observer(observer)
-            .strip_channel_binding(strip_channel_binding);
+        let to_client = Flow::for_backend(tls_response.as_slice(), observer, strip_channel_binding);
         let started_at = Instant::now();
         Self {
             replies: ReplyWatch::new(started_at),
             worker,
             record,
-            relay: Relay::new(client, server, new_flow(&startup.bytes), to_client),
+            relay: Relay::new(client, server, Flow::new(&startup.bytes), to_client),
             startup: (!startup.is_replay_unsafe).then_some(startup),
             backend_bytes_at_client_eof: 0,
             delivered_bytes_at_last_idle_check: None,
@@ -143,7 +139,7 @@ impl<'a> Session<'a> {
     /// Forwards data until both directions finish. Borrows `self`, because taking it by value would store the
     /// session twice in the future.
     pub(super) async fn run(&mut self, admission: &ClientAuthorization) -> Result<(), SessionError> {
-        let connection = self.registration.connection();
+        let connection = Rc::clone(&self.registration.connection);
         loop {
             let forwarding = poll_fn(|context| match admission.must_close() {
                 true => Poll::Ready(Err(SessionError::Failed(FailureCause::Revoked))),
@@ -157,7 +153,7 @@ impl<'a> Session<'a> {
                     if cause != FailureCause::Rebalanced || !(write_blocked || connection.has_activity_after_close_request()) {
                         return Err(SessionError::Failed(cause));
                     }
-                    self.registration.set_write_blocked(write_blocked);
+                    connection.write_blocked.set(write_blocked);
                 }
             }
         }
@@ -246,14 +242,14 @@ impl<'a> Session<'a> {
         let now = Instant::now();
         self.watch_replies(context, now);
         if self.record_bytes() {
-            self.registration.set_last_active(now);
+            self.registration.connection.last_active.set(now);
             self.idle_timer.reset(now);
         }
         if self.relay.to_server.has_ended() || self.relay.to_client.has_ended() {
-            self.registration.set_awaiting_response(true);
+            self.registration.connection.awaiting_response.set(true);
         }
         if self.rebalance_enabled {
-            self.registration.set_write_blocked(self.is_write_blocked());
+            self.registration.connection.write_blocked.set(self.is_write_blocked());
         }
         loop {
             match ready!(self.idle_timer.poll(context)) {
@@ -343,7 +339,7 @@ impl<'a> Session<'a> {
             return false;
         }
         self.in_flight.backend().metrics.record_bytes(total.0 - previous.0, total.1 - previous.1);
-        self.registration.set_awaiting_response(total.0 > previous.0);
+        self.registration.connection.awaiting_response.set(total.0 > previous.0);
         self.record
             .set_transferred_bytes((self.handshake_bytes.0 + total.0, self.handshake_bytes.1 + total.1));
         true

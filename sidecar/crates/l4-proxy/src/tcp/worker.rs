@@ -87,7 +87,7 @@ struct PerRouteWorkers {
 pub(super) struct ConnectionRegistration<'a> {
     worker: &'a TcpWorker,
     connection_key: usize,
-    connection: Rc<OpenConnection>,
+    pub(super) connection: Rc<OpenConnection>,
 }
 
 /// Counts a connection as open, and records its duration when dropped.
@@ -338,26 +338,6 @@ impl TcpWorker {
 
     pub(super) fn random_below(&self, bound: usize) -> usize {
         self.rng.borrow_mut().usize(..bound)
-    }
-}
-
-impl ConnectionRegistration<'_> {
-    pub(super) fn connection(&self) -> Rc<OpenConnection> {
-        Rc::clone(&self.connection)
-    }
-
-    pub(super) fn set_last_active(&self, now: Instant) {
-        self.connection.last_active.set(now);
-    }
-
-    pub(super) fn set_write_blocked(&self, is_blocked: bool) {
-        self.connection.write_blocked.set(is_blocked);
-    }
-
-    /// Sets whether the client appears to be waiting for a response. This is a heuristic, since the protocol
-    /// is unknown.
-    pub(super) fn set_awaiting_response(&self, is_awaiting: bool) {
-        self.connection.awaiting_response.set(is_awaiting);
     }
 }
 

@@ -6,6 +6,8 @@ const LISTENER_LABELS: &[&str] = &["listener"];
 const BACKEND_LABELS: &[&str] = &["listener", "backend"];
 
 crds::metrics! {
+    pub(super) const LISTENER_METRICS;
+
     pub(super) OPEN_SESSIONS: Gauge = "sidecar_udp_sessions", LISTENER_LABELS,
         "Open client sessions",
         "Compare with the listener's `maxSessions`: each session holds one file descriptor until it has \
@@ -26,6 +28,16 @@ crds::metrics! {
         "When clients get no responses: `NoBackend` and `Unreachable` point to the backends, \
          `SendBuffer` to the network, and `NoRoom`, `NoSocket` and `ReceiveBuffer` to limits of this process";
 
+    pub(super) SERVING_SITE: Gauge = "sidecar_udp_serving_site", &["listener", "site"],
+        "Zero-based failover position of the site that receives new traffic, for a listener with `sites`",
+        "A value above 0 means that the first site is down and traffic has failed over";
+
+    pub(super) FAILOVERS: Counter = "sidecar_udp_failovers", &["listener"],
+        "Number of times traffic moved to another site, including failbacks to the first one",
+        "To detect past failovers and flapping sites";
+}
+
+crds::metrics! {
     pub(super) BACKEND_SESSIONS_OPENED: Counter = "sidecar_udp_backend_opened", BACKEND_LABELS,
         "Sessions opened to the backend, including those that moved from another backend",
         "For the rate of new clients and their distribution across backends";
@@ -53,14 +65,6 @@ crds::metrics! {
     pub(super) BACKEND_UNREACHABLE_ERRORS: Counter = "sidecar_udp_backend_refused", BACKEND_LABELS,
         "Times a session found the backend's port closed or its host unreachable; the session then moves to another backend",
         "When a backend is down: each increment means at least one lost datagram";
-
-    pub(super) SERVING_SITE: Gauge = "sidecar_udp_serving_site", &["listener", "site"],
-        "Zero-based failover position of the site that receives new traffic, for a listener with `sites`",
-        "A value above 0 means that the first site is down and traffic has failed over";
-
-    pub(super) FAILOVERS: Counter = "sidecar_udp_failovers", &["listener"],
-        "Number of times traffic moved to another site, including failbacks to the first one",
-        "To detect past failovers and flapping sites";
 }
 
 pub(super) static BACKEND_HEALTH_METRICS: HealthMetrics =

@@ -181,24 +181,10 @@ pub fn has_live_backend(metrics: &Metrics) -> bool {
 
 /// Lists the UDP metrics for the reference documentation.
 pub(crate) fn metric_group() -> MetricGroup {
-    let backends = BACKEND_METRICS
-        .iter()
-        .map(|backend| backend.metric)
-        .chain(descriptors::BACKEND_HEALTH_METRICS.all_metrics());
-    MetricGroup {
-        title: "UDP listeners and their backends",
-        metrics: [
-            &descriptors::OPEN_SESSIONS,
-            &descriptors::EVICTED_SESSIONS,
-            &descriptors::OUTCOMES,
-            &descriptors::DROPPED_DATAGRAMS,
-            &descriptors::SERVING_SITE,
-            &descriptors::FAILOVERS,
-        ]
-        .into_iter()
-        .chain(backends)
-        .collect(),
-    }
+    let mut metrics = descriptors::LISTENER_METRICS.to_vec();
+    metrics.extend(BACKEND_METRICS.iter().map(|backend| backend.metric));
+    metrics.extend(descriptors::BACKEND_HEALTH_METRICS.all_metrics());
+    MetricGroup { title: "UDP listeners and their backends", metrics }
 }
 
 static BACKEND_METRICS: [BackendMetric<BackendCounters>; 7] = [

@@ -3,10 +3,11 @@
 //!
 //! A connection is only closed if it has been idle for a while and its client is not waiting for a response.
 
-use std::{collections::HashSet, future::pending, sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use sidecar_core::balance::BackendPicker;
+use futures::future::OptionFuture;
+use sidecar_core::balance::{Backend, BackendPicker};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep_until, timeout},
@@ -80,7 +81,7 @@ impl Rebalancer {
                     }
                     active = self.update_plan(&mut serving, active);
                 }
-                () = sleep_until_or_forever(next_step) => {
+                Some(()) = OptionFuture::from(next_step.map(sleep_until)) => {
                     if let Some(active) = &mut active {
                         self.close_next_batch(active).await;
                     }
@@ -209,18 +210,12 @@ pub(super) fn list_idle_connections<'a>(
 }
 
 fn backend_loads(picker: &BackendPicker<BackendCounters>) -> Vec<BackendLoad> {
-    let load = |(backend, share): (&Arc<_>, f64)| {
-        let backend: &sidecar_core::balance::Backend<BackendCounters> = backend;
-        BackendLoad { backend_id: backend.id, target_share: share, connections: backend.in_flight() }
+    let load = |(backend, share): (&Arc<Backend<_>>, f64)| BackendLoad {
+        backend_id: backend.id,
+        target_share: share,
+        connections: backend.in_flight(),
     };
     picker.traffic_shares().map(load).collect()
-}
-
-async fn sleep_until_or_forever(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => sleep_until(deadline).await,
-        None => pending().await,
-    }
 }
 
 #[cfg(test)]

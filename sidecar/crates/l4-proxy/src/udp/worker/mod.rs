@@ -51,7 +51,7 @@ use super::{
     sockets,
     spare_buffers::SpareBuffers,
 };
-use crate::access::{ConnectionLogger, LogRecord, RecordKind};
+use crate::access::{ConnectionLogger, LogRecord};
 
 /// Maximum session idle timeout while the listener is draining.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -297,7 +297,7 @@ impl UdpWorker {
         access_log.write(
             &mut log_buffer,
             &LogRecord {
-                kind: RecordKind::Session,
+                kind: "Session",
                 listener: &self.listener_name,
                 client: Some(upstream.client.address),
                 host: None,
