@@ -1,9 +1,6 @@
 //! Circuit breaker that stops using the store after consecutive failures and probes it until it recovers.
 
-use std::{
-    sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
-    time::Duration,
-};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use sidecar_base::{backoff::Backoff, problem::Problem};
@@ -97,7 +94,11 @@ impl CircuitBreaker {
                 backoff = Backoff::default();
                 self.report_outage(probe().await.err());
             }
-            self.wait_for_recovery(&mut backoff, &probe).await;
+            sleep(backoff.next_delay()).await;
+            while let Err(error) = probe().await {
+                tracing::debug!(store = self.store_name, "cache store probe failed: {error}");
+                sleep(backoff.next_delay()).await;
+            }
             self.consecutive_failures.store(0, Relaxed);
             self.is_open.store(false, Relaxed);
             set_open(false);
@@ -117,26 +118,11 @@ impl CircuitBreaker {
                 Some(problem.with_context(format!("{impact} until the store {store} recovers")));
         }
     }
-
-    async fn wait_for_recovery<P: Future<Output = Result<(), StoreError>>>(
-        &self,
-        backoff: &mut Backoff,
-        probe: &impl Fn() -> P,
-    ) {
-        loop {
-            let delay: Duration = backoff.next_delay();
-            sleep(delay).await;
-            match probe().await {
-                Ok(()) => return,
-                Err(error) => tracing::debug!(store = self.store_name, "cache store probe failed: {error}"),
-            }
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{cell::Cell, pin::pin};
+    use std::{cell::Cell, pin::pin, time::Duration};
 
     use tokio::time::{Instant, timeout};
 

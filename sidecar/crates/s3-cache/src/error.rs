@@ -1,12 +1,13 @@
 //! Errors from the cache's store, with suggested remedies.
 
-use std::{error::Error, fmt, io, time::Duration};
+use std::{error::Error, io, time::Duration};
 
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use sidecar_base::problem::Problem;
 
 /// The reason a store operation failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", Problem::from(self))]
 pub enum StoreError {
     Down,
     TimedOut(Duration),
@@ -105,14 +106,6 @@ impl From<&StoreError> for Problem {
         Self::new(message, remedy)
     }
 }
-
-impl fmt::Display for StoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Problem::from(self).fmt(f)
-    }
-}
-
-impl Error for StoreError {}
 
 impl From<&io::Error> for StoreError {
     fn from(error: &io::Error) -> Self {

@@ -31,6 +31,9 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The idle timeout of a response body is four times the first-byte timeout, clamped to these bounds.
 const BODY_IDLE_TIMEOUT_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 
+const PRECONDITION_FAILED: &str = "PreconditionFailed";
+const WRITE_CONFLICT: &str = "ConditionalRequestConflict";
+
 /// A bucket client that uses the current credentials.
 pub(super) struct Bucket {
     client: Client,
@@ -62,9 +65,7 @@ pub(super) const INDEX_SUFFIX: &str = "index";
 
 /// A `GetObject` response whose body is still streaming.
 pub(super) struct Download {
-    pub(super) etag: String,
-    /// Last-modified time in Unix seconds.
-    pub(super) modified: i64,
+    revision: ObjectRevision,
     body: ByteStream,
     unread_chunk: Bytes,
     idle_timeout: Duration,
@@ -152,15 +153,15 @@ impl Bucket {
         let modified = output.last_modified.map_or(0, |time| time.secs());
         let idle_timeout =
             (first_byte_timeout * 4).clamp(BODY_IDLE_TIMEOUT_BOUNDS.0, BODY_IDLE_TIMEOUT_BOUNDS.1);
-        Ok(Some(Download { etag, modified, body: output.body, unread_chunk: Bytes::new(), idle_timeout }))
+        let revision = ObjectRevision { etag, modified };
+        Ok(Some(Download { revision, body: output.body, unread_chunk: Bytes::new(), idle_timeout }))
     }
 
     /// Uploads an object of known length. There is no timeout: the body is copied from a response that a
     /// client is downloading, so a slow client makes the upload slow too.
     pub(super) async fn put(&self, object: &str, body: ByteStream, length: u64) -> Result<(), StoreError> {
         let put = self.client.put_object().bucket(&self.name).key(object).body(body);
-        put_unsigned_payload(put.content_length(length.try_into().unwrap_or(i64::MAX))).await.map(drop)?;
-        Ok(())
+        put_unsigned_payload(put.content_length(length.try_into().unwrap_or(i64::MAX))).await
     }
 
     /// Writes a small object. Returns `false` if the precondition fails.
@@ -198,7 +199,7 @@ impl Bucket {
                 return Ok(true);
             }
             let current = self.get(object, None, BACKGROUND_REQUEST_TIMEOUT).await?;
-            if current.is_none_or(|current| current.etag != etag) {
+            if current.is_none_or(|current| current.revision.etag != etag) {
                 break;
             }
         }
@@ -217,17 +218,13 @@ impl Bucket {
             PutCondition::IfAbsent => put.if_none_match("*"),
             PutCondition::IfMatch(etag) => put.if_match(etag),
         };
+        // Detection must fail on a conflict: the other write has not finished, so the ETag would not show it yet.
+        let is_detecting =
+            || matches!(condition, PutCondition::IfMatch(_)) && self.if_match_form.get().is_none();
         match with_background_timeout(put_unsigned_payload(put)).await? {
-            Err(PutError::PreconditionFailed) => Ok(false),
-            // A concurrent write has not finished, so the ETag would not show it yet.
-            Err(PutError::Conflict)
-                if matches!(condition, PutCondition::IfMatch(_)) && self.if_match_form.get().is_none() =>
-            {
-                Err(PutError::Conflict.into())
-            }
-            Err(PutError::Conflict) => Ok(false),
-            Err(PutError::Store(error)) => Err(error),
-            Ok(()) => Ok(true),
+            Err(StoreError::Failed { code, .. }) if code == PRECONDITION_FAILED => Ok(false),
+            Err(StoreError::Failed { code, .. }) if code == WRITE_CONFLICT && !is_detecting() => Ok(false),
+            written => written.map(|()| true),
         }
     }
 
@@ -240,7 +237,7 @@ impl Bucket {
         let Some(mut download) = self.get(object, None, BACKGROUND_REQUEST_TIMEOUT).await? else {
             return Ok(None);
         };
-        Ok(Some((download.read_up_to(max_bytes).await?, download.etag)))
+        Ok(Some((download.read_up_to(max_bytes).await?, download.revision.etag)))
     }
 
     /// Reads an object's index and its revision. The outer `None` means that there is no index, the inner one
@@ -262,8 +259,7 @@ impl Bucket {
     ) -> Result<(Option<ObjectIndex>, ObjectRevision), StoreError> {
         // Ask for one byte more than the maximum to reach EOF, so that the connection can be reused.
         let bytes = download.read_up_to(index::MAX_INDEX_BYTES + 1).await?;
-        let revision = ObjectRevision { etag: download.etag, modified: download.modified };
-        Ok((ObjectIndex::decode(&bytes, &self.encryption_key, key), revision))
+        Ok((ObjectIndex::decode(&bytes, &self.encryption_key, key), download.revision))
     }
 
     pub(super) async fn delete(&self, object: &str) -> Result<(), StoreError> {
@@ -329,36 +325,18 @@ impl Download {
     }
 }
 
-enum PutError {
-    PreconditionFailed,
-    Conflict,
-    Store(StoreError),
-}
-
-impl From<PutError> for StoreError {
-    fn from(error: PutError) -> Self {
-        match error {
-            PutError::PreconditionFailed => {
-                Self::Failed { status: 412, code: "PreconditionFailed".to_owned() }
-            }
-            PutError::Conflict => Self::Failed { status: 409, code: "ConditionalRequestConflict".to_owned() },
-            PutError::Store(error) => error,
-        }
-    }
-}
-
 /// Sends a `PutObject` without payload signing, which saves hashing the body. The cache's own encryption
 /// already protects its integrity.
-async fn put_unsigned_payload(put: PutObjectFluentBuilder) -> Result<(), PutError> {
+async fn put_unsigned_payload(put: PutObjectFluentBuilder) -> Result<(), StoreError> {
     match put.customize().disable_payload_signing().interceptor(ResponseInterceptor(limit_body)).send().await
     {
         Ok(output) if output.e_tag.is_some() => Ok(()),
-        Ok(_) => Err(PutError::Store(missing_etag_error())),
-        Err(error) => match error.code() {
-            Some("PreconditionFailed") => Err(PutError::PreconditionFailed),
-            Some("ConditionalRequestConflict") => Err(PutError::Conflict),
-            _ => Err(PutError::Store(error.into())),
-        },
+        Ok(_) => Err(missing_etag_error()),
+        Err(error) => Err(match error.code() {
+            Some(code @ PRECONDITION_FAILED) => StoreError::Failed { status: 412, code: code.to_owned() },
+            Some(code @ WRITE_CONFLICT) => StoreError::Failed { status: 409, code: code.to_owned() },
+            _ => error.into(),
+        }),
     }
 }
 

@@ -14,7 +14,7 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::{
@@ -167,53 +167,31 @@ impl ObjectIndex {
             return None;
         }
         let plaintext = AeadContext::for_index(master_key, key, salt)?.decrypt(0, ciphertext.to_vec())?;
-        let mut plaintext = IndexCursor(&plaintext);
-        let size = plaintext.read_u64()?;
-        let modified = plaintext.read_u64()?;
-        let timestamp = plaintext.read_u64()?;
-        let id = plaintext.read_array()?;
-        let [complete] = plaintext.read_array()?;
-        let length = u32::from_be_bytes(plaintext.read_array()?) as usize;
-        let (head, rest) = plaintext.0.split_at_checked(length)?;
-        let version = ObjectVersion {
-            id,
-            size,
-            modified,
-            response_headers: Bytes::copy_from_slice(head),
-            has_complete_headers: complete != 0,
-        };
-        let mut plaintext = IndexCursor(rest);
-        let pieces = u32::from_be_bytes(plaintext.read_array()?);
+        let mut rest = &plaintext[..];
+        let size = rest.try_get_u64().ok()?;
+        let modified = rest.try_get_u64().ok()?;
+        let timestamp = rest.try_get_u64().ok()?;
+        let id = rest.split_off(..16)?.try_into().ok()?;
+        let has_complete_headers = rest.try_get_u8().ok()? != 0;
+        let head_len = rest.try_get_u32().ok()? as usize;
+        let response_headers = Bytes::copy_from_slice(rest.split_off(..head_len)?);
+        let version = ObjectVersion { id, size, modified, response_headers, has_complete_headers };
+        let pieces = rest.try_get_u32().ok()?;
         let extent = |_| {
             let extent = Extent {
-                start: plaintext.read_u64()?,
-                length: u32::from_be_bytes(plaintext.read_array()?),
-                piece: plaintext.read_array()?,
+                start: rest.try_get_u64().ok()?,
+                length: rest.try_get_u32().ok()?,
+                piece: rest.split_off(..16)?.try_into().ok()?,
             };
             let Range { start, end } = extent.start..extent.start.checked_add(extent.length.into())?;
             (start < end && end <= size).then_some(extent)
         };
         let extents = (0..pieces).map(extent).collect::<Option<Extents>>()?;
         let mut retired = Vec::new();
-        while !plaintext.0.is_empty() {
-            retired.push((plaintext.read_u64()?, plaintext.read_array()?));
+        while !rest.is_empty() {
+            retired.push((rest.try_get_u64().ok()?, rest.split_off(..16)?.try_into().ok()?));
         }
         Some(Self { version, created_at: timestamp, extents, obsolete_pieces: retired })
-    }
-}
-
-/// A cursor over the unparsed bytes of an index.
-struct IndexCursor<'a>(&'a [u8]);
-
-impl IndexCursor<'_> {
-    fn read_array<const LENGTH: usize>(&mut self) -> Option<[u8; LENGTH]> {
-        let (bytes, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*bytes)
-    }
-
-    fn read_u64(&mut self) -> Option<u64> {
-        self.read_array().map(u64::from_be_bytes)
     }
 }
 

@@ -54,12 +54,10 @@ struct Invalidation {
 impl IndexWriter {
     /// Creates a writer whose tasks are tracked by `write_tasks`.
     pub(super) fn new(store: &Arc<CacheStore>, write_tasks: &TaskTracker) -> Self {
-        let handle = Handle::current();
-        let write_tasks = write_tasks.clone();
         Self {
             store: Arc::clone(store),
-            runtime: handle,
-            write_tasks,
+            runtime: Handle::current(),
+            write_tasks: write_tasks.clone(),
             invalidations: Map::new(MAX_TRACKED_INVALIDATIONS),
         }
     }

@@ -31,11 +31,9 @@ impl InFlightResponseWriter {
         let body = Arc::new(InFlightResponse::new(range));
         context.register_in_flight_response(&body);
         object.piece_tracker.add_in_flight_response(&body);
-        let context = Arc::clone(context);
-        let pieces = Arc::clone(&object.piece_tracker);
         Self {
-            context,
-            piece_tracker: pieces,
+            context: Arc::clone(context),
+            piece_tracker: Arc::clone(&object.piece_tracker),
             response: body,
             unused_block_space: BytesMut::new(),
             backing_block: None,

@@ -40,7 +40,7 @@ pub(super) const PROBE_OBJECT_NAME: &str = "probe";
 pub(super) const MAX_CONCURRENT_DELETES: usize = 8;
 
 pub(super) struct CacheStore {
-    settings: Cache,
+    pub(super) settings: Cache,
     secrets: Mutex<StoreSecrets>,
     bucket: ArcSwap<Bucket>,
     pub(super) stats: Arc<StoreStats>,
@@ -70,10 +70,6 @@ impl CacheStore {
     /// Returns the bucket client for the current credentials.
     pub(super) fn bucket(&self) -> Guard<Arc<Bucket>> {
         self.bucket.load()
-    }
-
-    pub(super) fn settings(&self) -> &Cache {
-        &self.settings
     }
 
     /// Fetches an object's index on behalf of a waiting client.

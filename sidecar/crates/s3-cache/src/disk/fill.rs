@@ -108,11 +108,6 @@ impl DiskFill {
             && self.registration.object.has_follower_beyond(self.offset)
     }
 
-    /// Makes all bytes so far readable, without waiting for more.
-    pub fn flush(&mut self) {
-        self.send_chunk();
-    }
-
     pub(super) fn progress(&self) -> &FillProgress {
         &self.registration.progress
     }
@@ -145,7 +140,7 @@ impl DiskFill {
         self.advance(count);
         let is_full = self.chunk.as_ref().is_some_and(|chunk| chunk.bytes.len() == chunk.max_len);
         if self.registration.progress.has_waiter.swap(false, Relaxed) || is_full {
-            self.send_chunk();
+            self.flush();
         }
     }
 
@@ -155,7 +150,7 @@ impl DiskFill {
         // A client's socket may take less than one chunk, and other readers cannot start without the first. Doing
         // this for every chunk would fragment the objects of slow clients.
         if !self.has_queued_chunk {
-            self.send_chunk();
+            self.flush();
         }
     }
 
@@ -166,7 +161,7 @@ impl DiskFill {
 
     /// Tells the waiting reads that no more bytes arrive for now.
     fn stop(&mut self) {
-        self.send_chunk();
+        self.flush();
         if !self.progress().is_stopped.swap(true, Relaxed) {
             self.registration.object.fill_progressed.notify_waiters();
         }
@@ -185,8 +180,8 @@ impl DiskFill {
         self.registration.progress.is_stopped.store(false, Relaxed);
     }
 
-    /// Queues the current chunk, without its bytes if they are already stored.
-    fn send_chunk(&mut self) {
+    /// Makes all bytes so far readable: queues the current chunk, without its bytes if they are already stored.
+    pub fn flush(&mut self) {
         let object = &self.registration.object;
         let Some(mut chunk) = self.chunk.take().filter(|chunk| !chunk.bytes.is_empty()) else { return };
         if object.first_gap(chunk.range()).is_some() {
@@ -204,7 +199,7 @@ impl DiskFill {
 
 impl Drop for DiskFill {
     fn drop(&mut self) {
-        self.send_chunk();
+        self.flush();
         let FillRegistration { store, object, progress } = &*self.registration;
         if self.has_skipped_bytes {
             store.record_abandoned_fill(AbandonReason::NoMemory);

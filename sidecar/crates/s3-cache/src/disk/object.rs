@@ -69,6 +69,7 @@ pub(super) struct FillView {
 }
 
 /// The progress of a response that is being stored. All offsets are within the object.
+#[derive(Default)]
 pub(super) struct FillProgress {
     /// Moves back to the last received byte if the response ends early.
     pub(super) end: AtomicU64,
@@ -254,12 +255,7 @@ impl DiskObject {
             received: AtomicU64::new(range.start),
             written: AtomicU64::new(range.start),
             is_shareable: AtomicBool::new(true),
-            is_slow: AtomicBool::new(false),
-            is_stopped: AtomicBool::new(false),
-            has_waiter: AtomicBool::new(false),
-            is_client_stalled: AtomicBool::new(false),
-            demand: AtomicWaker::new(),
-            lease_id: AtomicUsize::new(0),
+            ..FillProgress::default()
         });
         self.state.write().fills.push(Arc::clone(&fill));
         fill

@@ -272,7 +272,7 @@ impl Janitor {
     }
 
     fn cache_capacity_bytes(&self) -> u64 {
-        self.0.settings().settings.bucket_capacity().bytes()
+        self.0.settings.settings.bucket_capacity().bytes()
     }
 }
 
