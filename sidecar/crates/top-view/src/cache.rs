@@ -4,16 +4,8 @@ use serde::Serialize;
 
 use super::{count::CounterStats, exposition::Sample, text::UNKNOWN_VALUE_PLACEHOLDER};
 
-/// A cache's counters at one point in time.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct CacheSnapshot {
-    hits: u64,
-    misses: u64,
-    served_bytes: u64,
-}
-
-/// Cache activity between two snapshots.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+/// Cache activity between two snapshots. A snapshot holds one without rates.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CacheReport {
     /// Requests served from the cache.
@@ -24,7 +16,7 @@ pub struct CacheReport {
     pub bytes: CounterStats,
 }
 
-impl CacheSnapshot {
+impl CacheReport {
     /// Records a cache sample. `cache` stays `None` for a listener without cache metrics.
     pub(super) fn record(cache: &mut Option<Self>, metric: &str, sample: &Sample<'_>) {
         let value = sample.value as u64;
@@ -32,26 +24,22 @@ impl CacheSnapshot {
             "cache_requests_total" => {
                 let cache = cache.get_or_insert_default();
                 match sample.label("result") {
-                    Some("Hit" | "Fresh") => cache.hits = cache.hits.saturating_add(value),
-                    Some("Miss" | "Busy") => cache.misses = cache.misses.saturating_add(value),
+                    Some("Hit" | "Fresh") => cache.hits.add_to_total(value),
+                    Some("Miss" | "Busy") => cache.misses.add_to_total(value),
                     // Uncacheable requests are neither hits nor misses.
                     _ => {}
                 }
             }
-            "cache_bytes_total" => cache.get_or_insert_default().served_bytes = value,
+            "cache_bytes_total" => cache.get_or_insert_default().bytes.total = value,
             _ => {}
         }
     }
-}
 
-impl CacheReport {
-    pub(super) fn new(earlier: Option<&CacheSnapshot>, later: &CacheSnapshot, seconds: Option<f64>) -> Self {
-        let count =
-            |value: fn(&CacheSnapshot) -> u64| CounterStats::new(earlier.map(value), value(later), seconds);
+    pub(super) fn since(&self, earlier: Option<&Self>, seconds: Option<f64>) -> Self {
         Self {
-            hits: count(|cache| cache.hits),
-            misses: count(|cache| cache.misses),
-            bytes: count(|cache| cache.served_bytes),
+            hits: self.hits.since(earlier.map(|cache| cache.hits), seconds),
+            misses: self.misses.since(earlier.map(|cache| cache.misses), seconds),
+            bytes: self.bytes.since(earlier.map(|cache| cache.bytes), seconds),
         }
     }
 
@@ -74,14 +62,16 @@ mod tests {
 
     #[test]
     fn hit_ratio_prefers_last_interval() {
-        let snapshot = |hits, misses| CacheSnapshot { hits, misses, served_bytes: 0 };
+        let count = |total| CounterStats { total, per_second: None };
+        let snapshot =
+            |hits, misses| CacheReport { hits: count(hits), misses: count(misses), bytes: count(0) };
         for (earlier, later, expected) in [
             (None, snapshot(0, 0), "-"),
             (None, snapshot(1, 3), "25%"),
             (Some(snapshot(0, 90)), snapshot(9, 91), "90%"),
             (Some(snapshot(5, 5)), snapshot(5, 5), "50%"),
         ] {
-            let report = CacheReport::new(earlier.as_ref(), &later, earlier.is_some().then_some(1.0));
+            let report = later.since(earlier.as_ref(), earlier.is_some().then_some(1.0));
             assert_eq!(report.format_hit_ratio(), expected, "{earlier:?} {later:?}");
         }
     }

@@ -18,6 +18,15 @@ impl CounterStats {
         Self { total: later, per_second: seconds.map(|seconds| increase as f64 / seconds) }
     }
 
+    /// Returns this total with its rate since an earlier reading of the counter.
+    pub(super) fn since(self, earlier: Option<Self>, seconds: Option<f64>) -> Self {
+        Self::new(earlier.map(|earlier| earlier.total), self.total, seconds)
+    }
+
+    pub(super) fn add_to_total(&mut self, value: u64) {
+        self.total = self.total.saturating_add(value);
+    }
+
     pub(super) fn add(&mut self, other: Self) {
         self.total = self.total.saturating_add(other.total);
         self.per_second = self.per_second.zip(other.per_second).map(|(a, b)| a + b);

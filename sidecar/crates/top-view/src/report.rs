@@ -164,7 +164,7 @@ impl Report {
         let mut totals = sum_traffic(listeners.iter().map(|listener| &listener.traffic), seconds);
         totals.latency = seconds.and_then(|_| Latency::from_buckets(&durations));
         let store = earlier.and_then(|(earlier, _)| earlier.store.as_ref());
-        let key_value_store = later.store.as_ref().map(|later| StoreReport::new(store, later, seconds));
+        let key_value_store = later.store.as_ref().map(|later| later.since(store, seconds));
         Self {
             version: later.version.clone(),
             started: later.has_started,
@@ -237,9 +237,9 @@ impl ListenerReport {
         traffic.in_flight = later.in_flight;
         traffic.latency = seconds.and_then(|_| Latency::from_buckets(durations));
         let previous = earlier.and_then(|earlier| earlier.cache.as_ref());
-        let cache = later.cache.as_ref().map(|later| CacheReport::new(previous, later, seconds));
+        let cache = later.cache.as_ref().map(|later| later.since(previous, seconds));
         let routes = earlier.map_or(&[][..], |earlier| &earlier.routes);
-        let routes = RouteReport::from_snapshots(routes, &later.routes, seconds);
+        let routes = later.routes.iter().map(|route| route.since(routes, seconds)).collect();
         let name = later.name.clone();
         let kind = later.kind;
         let connections = later.connections;

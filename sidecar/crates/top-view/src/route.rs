@@ -9,19 +9,8 @@ use super::{
     text::{format_count, format_rate, sanitize},
 };
 
-/// The counters of one route and site at one point in time.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct RouteSnapshot {
-    route: String,
-    /// Empty if the route names no sites.
-    site: String,
-    requests: u64,
-    failures: u64,
-    is_canary_suspended: bool,
-}
-
-/// The traffic that one route sent to one site between two snapshots.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+/// The traffic that one route sent to one site between two snapshots. A snapshot holds one without rates.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RouteReport {
     pub name: String,
@@ -35,56 +24,42 @@ pub struct RouteReport {
     pub withdrawn: bool,
 }
 
-impl RouteSnapshot {
+impl RouteReport {
     /// Records a route sample, and ignores all other metrics.
     pub(super) fn record(routes: &mut Vec<Self>, metric: &str, sample: &Sample<'_>) {
         let (Some(route), Some(site)) = (sample.label("route"), sample.label("site")) else { return };
         if !matches!(metric, "route_requests_total" | "route_withdrawn") {
             return;
         }
-        let entry = routes.iter().position(|entry| entry.route == route && entry.site == site);
+        let entry = routes.iter().position(|entry| entry.name == route && entry.targets_site(site));
         let index = entry.unwrap_or_else(|| {
-            routes.push(Self { route: route.to_owned(), site: site.to_owned(), ..Self::default() });
+            let site = (!site.is_empty()).then(|| site.to_owned());
+            routes.push(Self { name: route.to_owned(), site, ..Self::default() });
             routes.len() - 1
         });
         let snapshot = &mut routes[index];
         let value = sample.value as u64;
         if metric == "route_withdrawn" {
-            snapshot.is_canary_suspended = value > 0;
+            snapshot.withdrawn = value > 0;
             return;
         }
-        snapshot.requests = snapshot.requests.saturating_add(value);
+        snapshot.requests.add_to_total(value);
         if sample.label("code") == Some("5xx") {
-            snapshot.failures = value;
+            snapshot.failures.total = value;
         }
     }
 
     pub(super) fn targets_site(&self, site: &str) -> bool {
-        self.site == site
+        self.site.as_deref().unwrap_or_default() == site
     }
-}
 
-impl RouteReport {
-    pub(super) fn from_snapshots(
-        earlier: &[RouteSnapshot],
-        later: &[RouteSnapshot],
-        seconds: Option<f64>,
-    ) -> Vec<Self> {
-        let report = |later: &RouteSnapshot| {
-            let is_same = |entry: &&RouteSnapshot| entry.route == later.route && entry.site == later.site;
-            let earlier = earlier.iter().find(is_same);
-            let count = |value: fn(&RouteSnapshot) -> u64| {
-                CounterStats::new(earlier.map(value), value(later), seconds)
-            };
-            Self {
-                name: later.route.clone(),
-                site: Some(later.site.clone()).filter(|site| !site.is_empty()),
-                requests: count(|route| route.requests),
-                failures: count(|route| route.failures),
-                withdrawn: later.is_canary_suspended,
-            }
-        };
-        later.iter().map(report).collect()
+    pub(super) fn since(&self, earlier: &[Self], seconds: Option<f64>) -> Self {
+        let earlier = earlier.iter().find(|route| route.name == self.name && route.site == self.site);
+        Self {
+            requests: self.requests.since(earlier.map(|route| route.requests), seconds),
+            failures: self.failures.since(earlier.map(|route| route.failures), seconds),
+            ..self.clone()
+        }
     }
 
     pub(super) fn to_row(&self) -> TableRow {

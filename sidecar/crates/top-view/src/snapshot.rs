@@ -7,10 +7,10 @@ use crds::diagnosis::{Outcome, OutcomeCounts};
 use serde::Serialize;
 
 use super::{
-    cache::CacheSnapshot,
+    cache::CacheReport,
     exposition::{ExpositionError, Sample, for_each_sample},
-    route::RouteSnapshot,
-    store::StoreSnapshot,
+    route::RouteReport,
+    store::StoreReport,
 };
 
 /// The site name shown for a listener that has no sites.
@@ -38,7 +38,7 @@ pub(super) struct MetricsSnapshot {
     /// In configuration order.
     pub(super) listeners: Vec<ListenerSnapshot>,
     /// `None` if the sidecar has no key-value store.
-    pub(super) store: Option<StoreSnapshot>,
+    pub(super) store: Option<StoreReport>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -54,9 +54,9 @@ pub(super) struct ListenerSnapshot {
     pub(super) outcomes: Option<OutcomeCounts>,
     pub(super) latency_buckets: HistogramBuckets,
     /// `None` if the listener has no cache.
-    pub(super) cache: Option<CacheSnapshot>,
+    pub(super) cache: Option<CacheReport>,
     /// In configuration order.
-    pub(super) routes: Vec<RouteSnapshot>,
+    pub(super) routes: Vec<RouteReport>,
     /// In failover order.
     pub(super) sites: Vec<SiteSnapshot>,
 }
@@ -110,7 +110,7 @@ impl MetricsSnapshot {
             "sidecar_build_info" => self.version = sample.label("version").map(str::to_owned),
             "sidecar_started" => self.has_started = sample.value > 0.0,
             _ => {
-                StoreSnapshot::record(&mut self.store, sample);
+                StoreReport::record(&mut self.store, sample);
                 let Some((kind, metric)) = ListenerProtocol::split_metric_name(sample.name) else { return };
                 let Some(listener) = sample.label("listener") else { return };
                 let listener = find_or_insert(&mut self.listeners, listener, |entry| &mut entry.name);
@@ -124,8 +124,8 @@ impl MetricsSnapshot {
                         site.backend_or_insert(backend).record(metric, sample);
                     }
                     _ => {
-                        CacheSnapshot::record(&mut listener.cache, metric, sample);
-                        RouteSnapshot::record(&mut listener.routes, metric, sample);
+                        CacheReport::record(&mut listener.cache, metric, sample);
+                        RouteReport::record(&mut listener.routes, metric, sample);
                         listener.record(metric, sample);
                     }
                 }

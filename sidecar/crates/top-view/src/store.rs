@@ -11,20 +11,8 @@ use super::{
 
 const KV_METRIC_PREFIX: &str = "sidecar_kv_";
 
-/// The key-value store's metrics at one point in time.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct StoreSnapshot {
-    requests: u64,
-    keys: u64,
-    used_bytes: u64,
-    max_bytes: u64,
-    peers: u64,
-    connected_peers: u64,
-    in_sync_ratio: f64,
-}
-
-/// Key-value store activity between two snapshots.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+/// Key-value store activity between two snapshots. A snapshot holds one without rates.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreReport {
     pub requests: CounterStats,
@@ -38,36 +26,26 @@ pub struct StoreReport {
     pub agreeing: f64,
 }
 
-impl StoreSnapshot {
+impl StoreReport {
     /// Records a key-value store sample. `store` stays `None` if there are no such metrics.
     pub(super) fn record(store: &mut Option<Self>, sample: &Sample<'_>) {
         let Some(metric) = sample.name.strip_prefix(KV_METRIC_PREFIX) else { return };
         let store = store.get_or_insert_default();
         let value = sample.value as u64;
         match metric {
-            "requests_total" => store.requests = store.requests.saturating_add(value),
+            "requests_total" => store.requests.add_to_total(value),
             "keys" => store.keys = value,
             "used_bytes" => store.used_bytes = value,
             "max_bytes" => store.max_bytes = value,
             "peers" => store.peers = value,
             "connected_peers" => store.connected_peers = value,
-            "agreeing_ratio" => store.in_sync_ratio = sample.value,
+            "agreeing_ratio" => store.agreeing = sample.value,
             _ => {}
         }
     }
-}
 
-impl StoreReport {
-    pub(super) fn new(earlier: Option<&StoreSnapshot>, later: &StoreSnapshot, seconds: Option<f64>) -> Self {
-        Self {
-            requests: CounterStats::new(earlier.map(|earlier| earlier.requests), later.requests, seconds),
-            keys: later.keys,
-            used_bytes: later.used_bytes,
-            max_bytes: later.max_bytes,
-            peers: later.peers,
-            connected_peers: later.connected_peers,
-            agreeing: later.in_sync_ratio,
-        }
+    pub(super) fn since(&self, earlier: Option<&Self>, seconds: Option<f64>) -> Self {
+        Self { requests: self.requests.since(earlier.map(|store| store.requests), seconds), ..*self }
     }
 
     /// Returns one row for the store, and another for its peers if it has any.
@@ -98,26 +76,26 @@ mod tests {
     use super::*;
     use crate::exposition::parse_samples;
 
-    fn snapshot(requests: u64, connected: u64) -> StoreSnapshot {
+    fn snapshot(requests: u64, connected: u64) -> StoreReport {
         let page = format!(
             "sidecar_kv_requests_total{{operation=\"get\"}} {requests}\nsidecar_kv_requests_total{{operation=\"put\"}} 1\n\
              sidecar_kv_keys 3\nsidecar_kv_used_bytes 85\nsidecar_kv_max_bytes 100\nsidecar_kv_peers 2\n\
              sidecar_kv_connected_peers {connected}\nsidecar_kv_agreeing_ratio 0.5\n# EOF\n"
         );
         let mut store = None;
-        parse_samples(&page).unwrap().iter().for_each(|sample| StoreSnapshot::record(&mut store, sample));
+        parse_samples(&page).unwrap().iter().for_each(|sample| StoreReport::record(&mut store, sample));
         store.unwrap()
     }
 
     #[test]
     fn shows_store_and_peer_rows() {
-        let report = StoreReport::new(Some(&snapshot(9, 1)), &snapshot(29, 1), Some(2.0));
+        let report = snapshot(29, 1).since(Some(&snapshot(9, 1)), Some(2.0));
         let rows: Vec<Vec<_>> = report.to_rows().map(|row| row.cells).collect();
         assert_eq!(rows[0][0].1, "key-value store: 3 keys");
         assert_eq!(rows[0][1], (TextStyle::Error, "85% full".to_owned()));
         assert_eq!((rows[0][2].1.as_str(), rows[0][3].1.as_str()), ("10", "30"));
         assert_eq!(rows[1][1], (TextStyle::Warning, "50% in sync".to_owned()));
-        let isolated = StoreReport::new(None, &snapshot(9, 0), None);
+        let isolated = snapshot(9, 0).since(None, None);
         assert_eq!(isolated.to_rows().nth(1).unwrap().cells[1], (TextStyle::Error, "isolated".to_owned()));
     }
 }
