@@ -75,25 +75,18 @@ pub(super) fn run(
         .spawn()
         .map_err(spawn_error)?;
     let started_at = Instant::now();
-    loop {
+    let error = loop {
         match child.try_wait() {
             Ok(Some(status)) if status.success() => return Ok(()),
             Ok(Some(status)) => return Err(CommandError::Rejected(program.clone(), status)),
-            Ok(None) if stop.is_cancelled() => {
-                kill_group(&mut child);
-                return Err(CommandError::Canceled);
-            }
+            Ok(None) if stop.is_cancelled() => break CommandError::Canceled,
             Ok(None) if started_at.elapsed() < COMMAND_TIMEOUT => thread::sleep(EXIT_POLL_INTERVAL),
-            Ok(None) => {
-                kill_group(&mut child);
-                return Err(CommandError::TimedOut(program.clone()));
-            }
-            Err(error) => {
-                kill_group(&mut child);
-                return Err(CommandError::Spawn(program.clone(), error));
-            }
+            Ok(None) => break CommandError::TimedOut(program.clone()),
+            Err(error) => break spawn_error(error),
         }
-    }
+    };
+    kill_group(&mut child);
+    Err(error)
 }
 
 /// Returns a pipe whose contents are escaped and copied to stderr. A command often quotes the content that it

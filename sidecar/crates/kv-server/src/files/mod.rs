@@ -22,7 +22,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use crds::{
     config,
@@ -154,14 +154,5 @@ impl FileManager {
         };
         let deadline = self.first_config_applied_at.unwrap_or_else(Instant::now) + self.start_timeout;
         let _ = timeout_at(deadline, all).await;
-    }
-}
-
-impl fmt::Debug for FileManager {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_struct("Files")
-            .field("tracked", &self.tracked_files.all_files())
-            .finish_non_exhaustive()
     }
 }

@@ -98,11 +98,15 @@ impl SignalTarget {
         if let Some(pid) = self.read_pid_file()? {
             processes.retain(|process| process.pid == pid);
         }
-        let signal = to_os_signal(self.signal);
+        let (signal, signal_name) = match self.signal {
+            ReloadSignal::Hup => (Signal::HUP, "HUP"),
+            ReloadSignal::Usr1 => (Signal::USR1, "USR1"),
+            ReloadSignal::Usr2 => (Signal::USR2, "USR2"),
+        };
         let not_handled = |process: &ProcessInfo| SignalError::NotHandled {
             pid: process.pid,
             name: self.name.clone(),
-            signal: signal_name(self.signal),
+            signal: signal_name,
         };
         let selected =
             select_signal_targets(&processes, signal, start_ticks_for_process_age(proc, min_age), own_uid);
@@ -128,16 +132,12 @@ impl SignalTarget {
             // restarts.
             Ok(true) | Err(Errno::SRCH) => Ok(()),
             Ok(false) => Err(not_handled(process)),
-            Err(Errno::PERM) => {
-                let pid = process.pid;
-                let user = process.uids[1];
-                Err(SignalError::PermissionDenied {
-                    pid,
-                    name: self.name.clone(),
-                    process_uid: user,
-                    sidecar_uid: own_uid,
-                })
-            }
+            Err(Errno::PERM) => Err(SignalError::PermissionDenied {
+                pid: process.pid,
+                name: self.name.clone(),
+                process_uid: process.uids[1],
+                sidecar_uid: own_uid,
+            }),
             Err(error) => Err(SignalError::Failed(process.pid, error.into())),
         }
     }
@@ -161,22 +161,6 @@ impl SignalTarget {
     }
 }
 
-fn to_os_signal(signal: ReloadSignal) -> Signal {
-    match signal {
-        ReloadSignal::Hup => Signal::HUP,
-        ReloadSignal::Usr1 => Signal::USR1,
-        ReloadSignal::Usr2 => Signal::USR2,
-    }
-}
-
-fn signal_name(signal: ReloadSignal) -> &'static str {
-    match signal {
-        ReloadSignal::Hup => "HUP",
-        ReloadSignal::Usr1 => "USR1",
-        ReloadSignal::Usr2 => "USR2",
-    }
-}
-
 /// Sends `signal` to `process`. Returns `false`, without sending, if the process turns out not to handle it.
 fn send_signal(proc: &Path, process: &ProcessInfo, signal: Signal) -> rustix::io::Result<bool> {
     let Some(pid) = Pid::from_raw(process.pid) else { return Err(Errno::SRCH) };
@@ -188,13 +172,10 @@ fn send_signal(proc: &Path, process: &ProcessInfo, signal: Signal) -> rustix::io
     if !process.catches_signal(signal) {
         thread::sleep(BLOCKED_SIGNAL_RECHECK_DELAY);
     }
-    match ProcessInfo::read(proc, process.pid) {
-        Some((_, current)) if current.start_time == process.start_time => {
-            if !current.handles_signal(signal) {
-                return Ok(false);
-            }
-        }
-        _ => return Err(Errno::SRCH),
+    let current = ProcessInfo::read(proc, process.pid).map(|(_, current)| current);
+    let current = current.filter(|current| current.start_time == process.start_time).ok_or(Errno::SRCH)?;
+    if !current.handles_signal(signal) {
+        return Ok(false);
     }
     match pidfd {
         Some(pidfd) => pidfd_send_signal(pidfd, signal)?,

@@ -189,23 +189,20 @@ fn read_source_file(path: &Path, max_size: u64) -> SourceUpdate {
         let readers = Readers::for_file(&file.metadata()?);
         let mut content = Vec::new();
         file.take(max_size.saturating_add(1)).read_to_end(&mut content)?;
-        Ok((content, readers))
+        Ok(SourceUpdate::Content(content.into(), readers))
     });
-    content.map_or_else(
-        |error| {
-            let message = format!("failed to read {} ({error})", redact_path(&path.to_string_lossy()));
-            match error.kind() {
-                io::ErrorKind::NotFound => {
-                    SourceUpdate::Missing(Problem::new(message, "create it, or correct the path"))
-                }
-                _ => SourceUpdate::Unavailable(Problem::new(
-                    message,
-                    "make it a regular file that the sidecar may read",
-                )),
+    content.unwrap_or_else(|error| {
+        let message = format!("failed to read {} ({error})", redact_path(&path.to_string_lossy()));
+        match error.kind() {
+            io::ErrorKind::NotFound => {
+                SourceUpdate::Missing(Problem::new(message, "create it, or correct the path"))
             }
-        },
-        |(content, readers)| SourceUpdate::Content(content.into(), readers),
-    )
+            _ => SourceUpdate::Unavailable(Problem::new(
+                message,
+                "make it a regular file that the sidecar may read",
+            )),
+        }
+    })
 }
 
 #[cfg(test)]

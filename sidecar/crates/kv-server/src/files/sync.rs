@@ -275,9 +275,7 @@ impl FileSyncer {
         let readers = if self.file.config.settings.mode.is_some() { Readers::Everyone } else { self.readers };
         let is_too_open = |file: FileStamp| readers.restrict_mode(file.mode(), file.group()) != file.mode();
         if self.current_digest == Some(digest) && !self.last_file_stamp.is_some_and(is_too_open) {
-            self.last_valid_content =
-                Some(content).filter(|content| content.len() <= MAX_CACHED_CONTENT_BYTES);
-            self.record_success(digest, false);
+            self.record_success(content, digest, false);
             return None;
         }
         let entry = Arc::clone(&self.file);
@@ -294,9 +292,7 @@ impl FileSyncer {
             Ok(version) => {
                 self.last_file_stamp = Some(version);
                 tracing::info!(file = self.file.path().as_str(), bytes = content.len(), "file replaced");
-                self.last_valid_content =
-                    Some(content).filter(|content| content.len() <= MAX_CACHED_CONTENT_BYTES);
-                self.record_success(digest, true);
+                self.record_success(content, digest, true);
                 None
             }
             Err(error) => {
@@ -307,7 +303,8 @@ impl FileSyncer {
         }
     }
 
-    fn record_success(&mut self, digest: Digest, replaced: bool) {
+    fn record_success(&mut self, content: Bytes, digest: Digest, replaced: bool) {
+        self.last_valid_content = Some(content).filter(|content| content.len() <= MAX_CACHED_CONTENT_BYTES);
         (self.current_digest, self.last_rejected_digest) = (Some(digest), None);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|now| now.as_secs());
         self.file.state.send_modify(|state| {

@@ -108,9 +108,8 @@ impl TargetDirectory {
         content: &[u8],
         validate: Option<impl FnOnce(&Path) -> Result<(), E>>,
     ) -> Result<FileStamp, E> {
-        let (directories, name) = path.split_dirs_and_file_name();
-        let open_or_create = |parent: io::Result<Directory>, name| parent?.open_or_create_subdir(name);
-        let parent = directories.fold(Directory::open(&self.0), open_or_create)?;
+        let name = path.split_dirs_and_file_name().1;
+        let parent = self.create_dir_all(path)?;
         let mode = mode.map(FileMode::bits);
         let (mut access, group) = match parent.file_stamp(name).ok().flatten().or(previous) {
             Some(previous) => (FileAccess::inherit_from(&previous, mode), previous.group()),
@@ -131,34 +130,28 @@ impl TargetDirectory {
             .fold(Directory::open(&self.0), |parent, name| parent?.open_subdir(name))
     }
 
-    /// Creates a directory and any missing parents.
-    pub(super) fn create_dir_all(&self, path: &FilePath) -> io::Result<()> {
+    /// Opens the innermost directory of `path`, creating it and any missing parents.
+    pub(super) fn create_dir_all(&self, path: &FilePath) -> io::Result<Directory> {
         path.split_dirs_and_file_name()
             .0
             .fold(Directory::open(&self.0), |parent, name| parent?.open_or_create_subdir(name))
-            .map(drop)
     }
 
     /// Removes a file and any parent directories that become empty, except for `keep` and its ancestors.
     pub(super) fn remove(&self, path: &FilePath, keep: Option<&FilePath>) -> io::Result<()> {
         let (directories, name) = path.split_dirs_and_file_name();
-        let mut parents = vec![Directory::open(&self.0)?];
-        let mut names: Vec<&str> = Vec::new();
+        let mut directory = Directory::open(&self.0)?;
+        let mut parents = Vec::new();
         for name in directories {
-            match parents.last().map(|parent| parent.open_subdir(name)) {
-                Some(Ok(parent)) => parents.push(parent),
-                Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-                Some(Err(error)) => return Err(error),
-                None => {}
-            }
-            names.push(name);
+            let child = match directory.open_subdir(name) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                child => child?,
+            };
+            parents.push((std::mem::replace(&mut directory, child), name));
         }
-        let mut parents = parents.into_iter().rev();
-        if let Some(parent) = parents.next() {
-            parent.remove(name)?;
-        }
+        directory.remove(name)?;
         let keep = keep.map_or(0, |keep| keep.split_dirs_and_file_name().0.count());
-        for (name, parent) in names.into_iter().skip(keep).rev().zip(parents) {
+        for (parent, name) in parents.into_iter().skip(keep).rev() {
             // Leave the directory if it is owned by another user or is a mount point.
             if parent.remove_dir_if_empty(name).is_err() {
                 break;
