@@ -51,25 +51,10 @@ const HEADER_OVERRIDE_PARAM_PREFIX: &[u8] = b"response-";
 /// Lowercase name of the parameter that selects an object version.
 const VERSION_ID_PARAM: &str = "versionid";
 
-/// The part of a query string that goes into the cache key.
-#[derive(Debug, PartialEq, Eq)]
-enum KeyQuery<'a> {
-    /// The entire query string.
-    Verbatim(&'a [u8]),
-    /// Only these parameters.
-    SelectedParams(Vec<&'a [u8]>),
-    /// The request is for an operation other than reading an object.
-    OtherOperation,
-}
-
 /// Returns the cache key for a request, or `None` if it does not read an object. `origin_id` identifies the
 /// listener's origin. `public` means that the response may be served without revalidation.
 pub(super) fn for_request(request: &RequestHead, origin_id: &[u8; 32], public: bool) -> Option<CacheKey> {
-    let query = match KeyQuery::from_request(request, public) {
-        KeyQuery::Verbatim(query) => vec![query],
-        KeyQuery::SelectedParams(parameters) => parameters,
-        KeyQuery::OtherOperation => return None,
-    };
+    let query = key_query(request, public)?;
     Some(hash_key(request.host(), split_target(request.path()).0, origin_id, &query))
 }
 
@@ -169,26 +154,26 @@ pub(super) fn is_signed_by_header(request: &RequestHead) -> bool {
     request.fields.get("authorization").is_some_and(|value| value.starts_with(b"AWS"))
 }
 
-impl<'a> KeyQuery<'a> {
-    fn from_request(request: &'a RequestHead, public: bool) -> Self {
-        let (_, query) = split_target(request.path());
-        if !is_signed(request) {
-            return Self::Verbatim(query);
-        }
-        let mut selected = Vec::new();
-        for (name, parameter) in query_params(query) {
-            let is_ignored = is_one_of(name, &IGNORED_PARAMS);
-            if overridden_header(name).is_some()
-                || is_one_of(name, &[VERSION_ID_PARAM])
-                || is_ignored && public && !HARMLESS_SDK_PARAMS.contains(&parameter)
-            {
-                selected.push(parameter);
-            } else if !is_ignored {
-                return Self::OtherOperation;
-            }
-        }
-        if selected.is_empty() { Self::Verbatim(&[]) } else { Self::SelectedParams(selected) }
+/// Returns the parts of the query that go into the cache key, or `None` for an operation other than reading an
+/// object.
+fn key_query(request: &RequestHead, public: bool) -> Option<Vec<&[u8]>> {
+    let (_, query) = split_target(request.path());
+    if !is_signed(request) {
+        return Some(vec![query]);
     }
+    let mut selected = Vec::new();
+    for (name, parameter) in query_params(query) {
+        let is_ignored = is_one_of(name, &IGNORED_PARAMS);
+        if overridden_header(name).is_some()
+            || is_one_of(name, &[VERSION_ID_PARAM])
+            || is_ignored && public && !HARMLESS_SDK_PARAMS.contains(&parameter)
+        {
+            selected.push(parameter);
+        } else if !is_ignored {
+            return None;
+        }
+    }
+    Some(if selected.is_empty() { vec![&[]] } else { selected })
 }
 
 /// Returns `target` without the query parameters that only a signed request may have.

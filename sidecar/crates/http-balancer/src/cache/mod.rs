@@ -39,7 +39,7 @@ mod volatility;
 mod write_scope;
 
 use std::{
-    fmt, io,
+    io,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -285,10 +285,4 @@ fn degraded(listener: &str, cause: Problem) -> SidecarProblem {
         .or_remedy("check the cache's settings")
         .into_status(Code::CacheDegraded, format!("cache {listener}"));
     SidecarProblem { severity: Severity::Warning, ..problem }
-}
-
-impl fmt::Debug for HttpCacheLayer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HttpCacheLayer").field("settings", &self.settings).finish_non_exhaustive()
-    }
 }

@@ -98,13 +98,7 @@ pub(crate) fn write_forwarding_headers(
     let signature = request.signature();
     let host = request.host();
     let policy = client.forwarding_policy();
-    let ForwardedClient {
-        address,
-        original_address: origin,
-        is_local: local,
-        is_trusted: trusted,
-        is_tls: secure,
-    } = client;
+    let ForwardedClient { address, original_address: origin, is_local, is_trusted, is_tls } = client;
     let reject_signed = |field: &str| Err(Rejection::SignedHeaderConflict { field: field.to_owned() });
     let mut names = fields.end_to_end().map(|(name, _)| name);
     if let Some(name) = names.find(|name| policy.should_strip(name) && signature.covers(name)) {
@@ -115,13 +109,14 @@ pub(crate) fn write_forwarding_headers(
             fields.get_all(X_FORWARDED_FOR).count() == 1
                 && fields.get_all(X_FORWARDED_FOR).all(|list| !list.contains(&b','))
         };
-        if !local && last_forwarded_address(request) != Some(address) || !trusted && !has_single_entry() {
+        if !is_local && last_forwarded_address(request) != Some(address) || !is_trusted && !has_single_entry()
+        {
             return reject_signed("X-Forwarded-For");
         }
     } else {
         removed.push(X_FORWARDED_FOR);
         added.extend_from_slice(b"X-Forwarded-For: ");
-        for earlier in fields.get_all(X_FORWARDED_FOR).filter(|earlier| trusted && !earlier.is_empty()) {
+        for earlier in fields.get_all(X_FORWARDED_FOR).filter(|earlier| is_trusted && !earlier.is_empty()) {
             added.extend_from_slice(earlier);
             added.extend_from_slice(b", ");
         }
@@ -129,7 +124,7 @@ pub(crate) fn write_forwarding_headers(
         let _ = write!(added, "{address}\r\n");
     }
     let should_set =
-        |name: &str| (fields.get(name).is_none() || !trusted) && !signature.covers(name.as_bytes());
+        |name: &str| (fields.get(name).is_none() || !is_trusted) && !signature.covers(name.as_bytes());
     // Overwrite `X-Real-IP` with the address that the trusted proxy reported, because the client may have
     // forged the existing value.
     let overwrite_real_ip = origin != address && !signature.covers(b"x-real-ip");
@@ -145,7 +140,7 @@ pub(crate) fn write_forwarding_headers(
         added.extend_from_slice(b"\r\n");
     }
     if should_set("x-forwarded-proto") {
-        let scheme: &[u8] = if secure { b"https" } else { b"http" };
+        let scheme: &[u8] = if is_tls { b"https" } else { b"http" };
         added.extend_from_slice(b"X-Forwarded-Proto: ");
         added.extend_from_slice(scheme);
         added.extend_from_slice(b"\r\n");

@@ -154,7 +154,7 @@ pub(super) struct FilterState {
 }
 
 /// Services shared by the filters of all listeners.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct SharedServices {
     pub log_writer: AccessLogWriter,
     pub credential_stores: CredentialStores,
@@ -165,7 +165,7 @@ pub struct SharedServices {
 }
 
 /// The filters of a listener.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Filters {
     acme_challenge: HttpChallenge,
     access_log: Option<AccessLogger>,
@@ -359,17 +359,9 @@ impl Filters {
         self.route_tables.first().map_or(0, |routing| routing.generation())
     }
 
-    pub(super) fn access_log(&self) -> Option<&AccessLogger> {
-        self.access_log.as_ref()
-    }
-
     /// Passes one of the sidecar's own health checks to the access log and the tap.
     pub(super) fn log_health_check(&self, listener: &str, check: &HealthCheckEvent<'_>) {
         access_log::log_health_check(self.health_check_log.as_ref(), &self.tap, listener, check);
-    }
-
-    pub(super) fn span_export(&self) -> Option<&SpanExport> {
-        self.span_export.as_ref()
     }
 
     /// Returns the name of each rate limit and the number of requests it has rejected.

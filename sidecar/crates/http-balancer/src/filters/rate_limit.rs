@@ -87,29 +87,22 @@ impl ConfiguredLimit {
         operation: fn(&RateLimit, &[u8], Instant) -> Result<(), RateLimitExceeded>,
         context: &FilterContext<'_>,
     ) -> Result<(), Rejection> {
-        let request = context.request;
-        let client = context.original_client;
-        let now = context.started_at;
-        let result = match (self.settings.scope, &self.settings.header) {
+        let address;
+        let key = match (self.settings.scope, &self.settings.header) {
             (RateLimitScope::Client, _) => {
-                let (address, length) = client.address.map_or(([0; 16], 0), client_key);
-                operation(&self.limiter, &address[..length], now)
+                address = context.original_client.address.map_or(([0; 16], 0), client_key);
+                &address.0[..address.1]
             }
             (RateLimitScope::Header, Some(name))
                 if is_equivalent_header_name(name.as_bytes(), CLIENT_ID_HEADER) =>
             {
-                operation(&self.limiter, context.peer.client_id().unwrap_or_default().as_bytes(), now)
+                context.peer.client_id().unwrap_or_default().as_bytes()
             }
-            (RateLimitScope::Header, Some(name)) => {
-                operation(&self.limiter, request.fields.get(name).unwrap_or_default(), now)
-            }
-            (RateLimitScope::User, _) => {
-                let user = context.user.as_deref().unwrap_or_default();
-                operation(&self.limiter, user.as_bytes(), now)
-            }
-            (RateLimitScope::Listener | RateLimitScope::Header, _) => operation(&self.limiter, &[], now),
+            (RateLimitScope::Header, Some(name)) => context.request.fields.get(name).unwrap_or_default(),
+            (RateLimitScope::User, _) => context.user.as_deref().unwrap_or_default().as_bytes(),
+            (RateLimitScope::Listener | RateLimitScope::Header, _) => &[],
         };
-        result.map_err(|exceeded| Rejection::RateLimited {
+        operation(&self.limiter, key, context.started_at).map_err(|exceeded| Rejection::RateLimited {
             limit: Arc::clone(&self.settings),
             wait: exceeded.retry_after,
         })

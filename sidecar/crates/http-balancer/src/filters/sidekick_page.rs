@@ -1,7 +1,7 @@
 //! Renders backend counters under the metric names of the MinIO sidekick load balancer. Covers all backends
 //! and excludes health checks.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use crds::metrics::Metric;
 use prometheus_client::{
@@ -11,7 +11,7 @@ use prometheus_client::{
 };
 use sidecar_core::balance::Backend;
 
-use crate::metrics::{BackendCounters, MinioSidekickStats};
+use crate::metrics::BackendCounters;
 
 type EndpointCounters = Family<[(&'static str, String); 1], Counter>;
 
@@ -34,22 +34,24 @@ pub(crate) static DESCRIPTORS: [&Metric; 4] = [
 ];
 
 pub(crate) fn render_metrics(backends: &[Arc<Backend<BackendCounters>>]) -> String {
-    render(backends.iter().map(|backend| (endpoint_url(backend), backend.metrics.minio_sidekick_stats())))
+    render(backends.iter().map(|backend| (endpoint_url(backend), &backend.metrics)))
 }
 
-fn render(backends: impl Iterator<Item = (String, MinioSidekickStats)>) -> String {
+fn render<'a>(backends: impl Iterator<Item = (String, &'a BackendCounters)>) -> String {
     let mut registry = Registry::default();
     let [requests, errors, received, sent] = DESCRIPTORS.map(|metric| {
         let family = EndpointCounters::default();
         metric.register(&mut registry, family.clone());
         family
     });
-    for (url, stats) in backends {
+    for (url, counters) in backends {
         let endpoint = [("endpoint", url)];
-        requests.get_or_create(&endpoint).inc_by(stats.requests);
-        errors.get_or_create(&endpoint).inc_by(stats.errors);
-        received.get_or_create(&endpoint).inc_by(stats.bytes_received);
-        sent.get_or_create(&endpoint).inc_by(stats.bytes_sent);
+        let responses = counters.responses_by_class.each_ref().map(|count| count.load(Ordering::Relaxed));
+        requests.get_or_create(&endpoint).inc_by(responses.iter().sum());
+        errors.get_or_create(&endpoint).inc_by(responses[3] + responses[4]);
+        // Sidekick counts bytes on the client's side, and the counters on the backend's.
+        received.get_or_create(&endpoint).inc_by(counters.bytes_sent.load(Ordering::Relaxed));
+        sent.get_or_create(&endpoint).inc_by(counters.bytes_received.load(Ordering::Relaxed));
     }
     let mut page = String::new();
     // Writing to a String cannot fail.
@@ -69,7 +71,6 @@ fn endpoint_url(backend: &Backend<BackendCounters>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
 
     use super::*;
 
@@ -83,11 +84,7 @@ mod tests {
         counters.bytes_received.store(9, Ordering::Relaxed);
         let name = "https://minio1:9000".to_owned();
         let other = "http://10.0.0.1:2".to_owned();
-        let backends = [
-            (name.clone(), counters.minio_sidekick_stats()),
-            (name, counters.minio_sidekick_stats()),
-            (other, MinioSidekickStats::default()),
-        ];
+        let backends = [(name.clone(), &counters), (name, &counters), (other, &BackendCounters::default())];
         let page = render(backends.into_iter());
         for line in [
             "sidekick_requests_total{endpoint=\"https://minio1:9000\"} 6",

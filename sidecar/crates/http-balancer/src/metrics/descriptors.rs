@@ -6,28 +6,13 @@ const LISTENER_LABELS: &[&str] = &["listener"];
 const BACKEND_LABELS: &[&str] = &["listener", "site", "backend"];
 
 crds::metrics! {
-    pub(crate) REQUESTS: Counter = "sidecar_http_requests", &["listener", "site", "backend", "code"],
-        "Requests served by the backend, by status class. A gRPC call is counted when it ends, under \
-         the HTTP equivalent of its `grpc-status`",
-        "Start here: the request rate, its distribution across backends, and the share of `5xx`";
+    pub(crate) const LISTENER_METRICS;
 
     pub(crate) OUTCOMES: Counter = "sidecar_http_outcomes", &["listener", "outcome"],
         "Requests other than health checks, by how they ended for the client: `Success`, `ClientError`, \
          `ServerError`, `Abandoned` (the client left before the response headers), `Refused` (the response \
          broke off, or the handshake failed) or `Denied` (by the mesh)",
         "Always: the last four are failures";
-
-    pub(crate) GRPC_CALLS: Counter = "sidecar_http_grpc_calls", &["listener", "site", "backend", "status"],
-        "gRPC calls that the backend responded to, by final status, such as `OK` or `NOT_FOUND`. A \
-         series appears with its first call",
-        "To see which errors are behind the `4xx` and `5xx` of a gRPC backend";
-
-    pub(crate) PROTECTIVE_LIMIT_HITS: Counter = "sidecar_http_guards", &["listener", "cause"],
-        "Number of times a protective limit was hit: `MaxStreams`, `ControlFrames`, `Resets`, \
-         `HeaderSize`, `ChunkMetadata`, `HeaderTimeout`, `InterimResponses`, `UnsentBytes`, \
-         `BufferedBytes`, `SlowReaders`, `PingTimeout`, `ProtocolError`, `RetryBudget`, `RetryBuffer`",
-        "When connections close or requests fail without a backend error. A log warning names the peer, \
-         at most once every 10 s per cause";
 
     pub(crate) LOCAL_REPLIES: Counter = "sidecar_http_own_answers", &["listener", "code"],
         "Requests that the sidecar answered itself, because they were rejected or no backend could \
@@ -46,6 +31,13 @@ crds::metrics! {
         "Connections closed before their first request: `ProxyProtocol` if the header that \
          `proxyProtocol.accept` requires was missing or invalid, `Tls` if the TLS handshake failed",
         "When clients see resets but no requests are counted. The first failure of each cause is logged as a warning";
+
+    pub(crate) PROTECTIVE_LIMIT_HITS: Counter = "sidecar_http_guards", &["listener", "cause"],
+        "Number of times a protective limit was hit: `MaxStreams`, `ControlFrames`, `Resets`, \
+         `HeaderSize`, `ChunkMetadata`, `HeaderTimeout`, `InterimResponses`, `UnsentBytes`, \
+         `BufferedBytes`, `SlowReaders`, `PingTimeout`, `ProtocolError`, `RetryBudget`, `RetryBuffer`",
+        "When connections close or requests fail without a backend error. A log warning names the peer, \
+         at most once every 10 s per cause";
 
     pub(crate) RATE_LIMITED: Counter = "sidecar_http_rate_limited", &["listener", "limit"],
         "Requests rejected by one of the listener's rate limits",
@@ -70,6 +62,26 @@ crds::metrics! {
         "Requests mirrored by routes with `RequestMirror`: `Sent`, `Failed` (no backend received the \
          whole request and responded) or `LeftOut` (too many mirrored requests were in flight)",
         "While mirroring traffic to a new version: only `Sent` requests have tested it";
+
+    pub(crate) SERVING_SITE: Gauge = "sidecar_http_serving_site", &["listener", "site"],
+        "Zero-based failover position of the site that is serving requests; absent while no site has a live backend",
+        "When responses are slow or stale: a value above 0 means that the first site is down and traffic has failed over";
+
+    pub(crate) FAILOVERS: Counter = "sidecar_http_failovers", &["listener"],
+        "Number of times traffic moved to another site, including failbacks to the first one",
+        "To detect past failovers and flapping sites";
+
+    pub(crate) CONNECTIONS: Gauge = "sidecar_http_connections", LISTENER_LABELS,
+        "Open client connections",
+        "When file descriptor or memory usage grows: it should track the size of the clients' connection pools";
+
+    pub(crate) IN_FLIGHT: Gauge = "sidecar_http_requests_in_flight", LISTENER_LABELS,
+        "Requests currently in flight",
+        "When latency rises: if this rises too, the backends are not keeping up";
+
+    pub(crate) REQUEST_DURATION: Histogram = "sidecar_http_request_duration_seconds", LISTENER_LABELS,
+        "Time from receiving the request headers to the last byte of the response",
+        "For latency quantiles as the application sees them, including retries and resumed responses";
 
     pub(crate) CACHE_REQUESTS: Counter = "sidecar_http_cache_requests", &["listener", "result"],
         "Requests to listeners with a cache, by result: `Hit` (served from the cache after \
@@ -109,18 +121,18 @@ crds::metrics! {
     pub(crate) FILL_KEY_REJECTIONS: Counter = "sidecar_http_cache_fill_key_rejections", LISTENER_LABELS,
         "Requests signed with the key in `cache.fill` that a backend rejected",
         "When it increases: the key has the wrong region or may not read a bucket, so partial hits save less";
+}
 
-    pub(crate) CONNECTIONS: Gauge = "sidecar_http_connections", LISTENER_LABELS,
-        "Open client connections",
-        "When file descriptor or memory usage grows: it should track the size of the clients' connection pools";
+crds::metrics! {
+    pub(crate) REQUESTS: Counter = "sidecar_http_requests", &["listener", "site", "backend", "code"],
+        "Requests served by the backend, by status class. A gRPC call is counted when it ends, under \
+         the HTTP equivalent of its `grpc-status`",
+        "Start here: the request rate, its distribution across backends, and the share of `5xx`";
 
-    pub(crate) IN_FLIGHT: Gauge = "sidecar_http_requests_in_flight", LISTENER_LABELS,
-        "Requests currently in flight",
-        "When latency rises: if this rises too, the backends are not keeping up";
-
-    pub(crate) REQUEST_DURATION: Histogram = "sidecar_http_request_duration_seconds", LISTENER_LABELS,
-        "Time from receiving the request headers to the last byte of the response",
-        "For latency quantiles as the application sees them, including retries and resumed responses";
+    pub(crate) GRPC_CALLS: Counter = "sidecar_http_grpc_calls", &["listener", "site", "backend", "status"],
+        "gRPC calls that the backend responded to, by final status, such as `OK` or `NOT_FOUND`. A \
+         series appears with its first call",
+        "To see which errors are behind the `4xx` and `5xx` of a gRPC backend";
 
     pub(crate) BACKEND_DURATION: Histogram = "sidecar_http_backend_request_duration_seconds", BACKEND_LABELS,
         "Time from sending a request to the backend to the last byte of its response, or to a timeout \
@@ -158,14 +170,6 @@ crds::metrics! {
         "Connections to the backend that are open or being opened",
         "When a backend runs out of connections, or requests get 503 because its limit is reached. \
          Subtract the requests in flight to get the number of idle connections";
-
-    pub(crate) SERVING_SITE: Gauge = "sidecar_http_serving_site", &["listener", "site"],
-        "Zero-based failover position of the site that is serving requests; absent while no site has a live backend",
-        "When responses are slow or stale: a value above 0 means that the first site is down and traffic has failed over";
-
-    pub(crate) FAILOVERS: Counter = "sidecar_http_failovers", &["listener"],
-        "Number of times traffic moved to another site, including failbacks to the first one",
-        "To detect past failovers and flapping sites";
 }
 
 pub(crate) static HEALTH: HealthMetrics =

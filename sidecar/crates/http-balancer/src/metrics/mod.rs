@@ -184,18 +184,6 @@ impl CacheResult {
     }
 }
 
-/// Backend statistics for the metrics page that is compatible with the MinIO sidekick load balancer.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct MinioSidekickStats {
-    pub(crate) requests: u64,
-    /// Responses with status 400 or above.
-    pub(crate) errors: u64,
-    /// Request body bytes.
-    pub(crate) bytes_received: u64,
-    /// Response body bytes.
-    pub(crate) bytes_sent: u64,
-}
-
 impl BackendCounters {
     pub(crate) fn record_response(&self, status: u16) {
         self.responses_by_class[status_class_index(status)].fetch_add(1, Ordering::Relaxed);
@@ -213,16 +201,6 @@ impl BackendCounters {
 
     pub(crate) fn durations(&self) -> Option<&Histogram> {
         self.durations.get().map(Box::as_ref)
-    }
-
-    pub(crate) fn minio_sidekick_stats(&self) -> MinioSidekickStats {
-        let responses = self.responses_by_class.each_ref().map(|count| count.load(Ordering::Relaxed));
-        MinioSidekickStats {
-            requests: responses.iter().sum(),
-            errors: responses[3] + responses[4],
-            bytes_received: self.bytes_sent.load(Ordering::Relaxed),
-            bytes_sent: self.bytes_received.load(Ordering::Relaxed),
-        }
     }
 }
 

@@ -33,25 +33,15 @@ pub(crate) struct RouteCounters {
 
 /// Response counts for one site, by status class.
 #[derive(Debug, Default)]
-struct SiteCounters {
-    name: String,
-    responses: [AtomicU64; 5],
+pub(crate) struct SiteCounters {
+    /// Empty for the counters of requests that were not assigned to a specific site.
+    pub(crate) name: String,
+    pub(crate) responses: [AtomicU64; 5],
     /// Allocated with the first response, so that unused routes stay small.
-    durations: OnceLock<Box<Histogram>>,
+    pub(crate) durations: OnceLock<Box<Histogram>>,
     recent: RecentRequests,
     /// Present only for a canary.
     canary: Option<CanaryBackoff>,
-}
-
-/// A snapshot of the counters for one site of a route.
-pub(crate) struct RouteSiteStats<'a> {
-    /// The name of the site. Empty for the counters of requests that were not assigned to a specific site.
-    pub(crate) site: &'a str,
-    /// Counts by status class, from 1xx to 5xx.
-    pub(crate) responses: [u64; 5],
-    pub(crate) durations: Option<&'a Histogram>,
-    /// Whether the canary is withdrawn, or `None` if the site is not a canary.
-    pub(crate) is_withdrawn: Option<bool>,
 }
 
 impl RouteCounters {
@@ -124,20 +114,15 @@ impl RouteCounters {
         &self.site(Some(site_index)).name
     }
 
-    /// Returns the stats of each site, or of the whole route if it has no sites.
-    pub(crate) fn site_stats(&self) -> impl Iterator<Item = RouteSiteStats<'_>> {
-        let sites = self.sites.iter().chain(self.sites.is_empty().then_some(&self.without_site));
-        sites.map(|site| RouteSiteStats {
-            site: &site.name,
-            responses: site.responses.each_ref().map(|count| count.load(Ordering::Relaxed)),
-            durations: site.durations.get().map(Box::as_ref),
-            is_withdrawn: site.is_withdrawn(),
-        })
+    /// Returns the counters of each site, or of the whole route if it has no sites.
+    pub(crate) fn sites(&self) -> impl Iterator<Item = &SiteCounters> {
+        self.sites.iter().chain(self.sites.is_empty().then_some(&self.without_site))
     }
 }
 
 impl SiteCounters {
-    fn is_withdrawn(&self) -> Option<bool> {
+    /// Returns whether the canary is withdrawn, or `None` if the site is not a canary.
+    pub(crate) fn is_withdrawn(&self) -> Option<bool> {
         self.canary.as_ref().map(|canary| canary.is_withdrawn_from_traffic(START_TIME.elapsed()))
     }
 }

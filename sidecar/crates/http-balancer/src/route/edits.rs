@@ -20,18 +20,9 @@ pub(crate) struct HeaderEdits {
 impl HeaderEdits {
     pub(super) fn new(modifier: Option<&HeaderModifier>) -> Self {
         let Some(HeaderModifier { set, add, remove }) = modifier else { return Self::default() };
-        let mut edits = Self::default();
-        let lists = [("set", set), ("add", add)];
-        for (list, header) in
-            lists.iter().flat_map(|(list, headers)| headers.iter().map(move |entry| (list, entry)))
-        {
-            if *list == "set" {
-                edits.removed.push(header.name.clone());
-            }
-            edits.lines.extend_from_slice(format!("{}: {}\r\n", header.name, header.value).as_bytes());
-        }
-        edits.removed.extend(remove.iter().cloned());
-        edits
+        let removed = set.iter().map(|header| &header.name).chain(remove).cloned().collect();
+        let lines = set.iter().chain(add).map(|header| format!("{}: {}\r\n", header.name, header.value));
+        Self { removed, lines: lines.collect::<String>().into_bytes() }
     }
 
     /// Adds edits that apply after the existing ones.

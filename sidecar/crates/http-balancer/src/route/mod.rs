@@ -44,7 +44,7 @@ pub(super) use self::{
 use self::{
     filter_set::FilterSet,
     session::{Session, SessionPolicy},
-    split::{SelectedSite, SiteEligibility, TrafficSplit},
+    split::{SiteEligibility, TrafficSplit},
     table::{MatchedRoute, RouteTable},
 };
 use super::{
@@ -292,24 +292,21 @@ impl ListenerRoutes {
 
     /// Returns `true` if any route mirrors requests.
     pub(super) fn has_mirrors(&self) -> bool {
-        let of_sites =
-            self.routes.iter().flat_map(|route| route.site_filters.iter().flatten().map(Box::as_ref));
-        self.routes
-            .iter()
-            .map(|route| &route.filters)
-            .chain(of_sites)
-            .any(|filters| !filters.mirrors.is_empty())
+        self.routes.iter().any(|route| {
+            let of_sites = route.site_filters.iter().flatten().map(Box::as_ref);
+            of_sites.chain([&route.filters]).any(|filters| !filters.mirrors.is_empty())
+        })
     }
 
     /// Returns a problem for each canary that is currently withdrawn from traffic because of its failure
     /// rate.
     pub(super) fn problems(&self, subject: &str) -> impl Iterator<Item = SidecarProblem> {
         self.all_counters().flat_map(move |route| {
-            let withdrawn = route.site_stats().filter(|stats| stats.is_withdrawn == Some(true));
-            withdrawn.map(move |stats| {
+            let withdrawn = route.sites().filter(|site| site.is_withdrawn() == Some(true));
+            withdrawn.map(move |site| {
                 let listener = &self.listener;
                 let route = route.name();
-                let site = stats.site;
+                let site = &site.name;
                 let message = format!(
                     "listener {listener}: canary {site} of route {route} has a higher failure rate than \
                      the other sites and is temporarily withdrawn"
@@ -385,16 +382,16 @@ impl Route {
         picker: &BackendPicker<BackendCounters>,
         random: impl FnOnce(usize) -> usize,
     ) -> Option<usize> {
-        let eligibility = |selected: SelectedSite| {
-            if self.skips_down_sites && !picker.is_site_available(selected.site) {
+        let eligibility = |index: usize| {
+            if self.skips_down_sites && !picker.is_site_available(self.sites[index]) {
                 SiteEligibility::Down
-            } else if self.counters.is_canary_withdrawn(selected.index) {
+            } else if self.counters.is_canary_withdrawn(index) {
                 SiteEligibility::Withdrawn
             } else {
                 SiteEligibility::Healthy
             }
         };
-        self.split.select(request, eligibility, random).map(|selected| selected.index)
+        self.split.select(request, eligibility, random)
     }
 
     pub(super) fn name(&self) -> &str {

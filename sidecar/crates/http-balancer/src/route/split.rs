@@ -17,18 +17,9 @@ pub(super) struct TrafficSplit {
 struct WeightedSite {
     /// Index of the site within the route.
     index: usize,
-    site: SiteId,
     /// Identifies the entry in rendezvous hashing. A site can have several entries with different filters.
     hash_id: u64,
     weight: u32,
-}
-
-/// The site selected for a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct SelectedSite {
-    /// Index of the site within the route.
-    pub(super) index: usize,
-    pub(super) site: SiteId,
 }
 
 /// How eligible a site currently is for requests, ordered from worst to best.
@@ -48,7 +39,7 @@ impl TrafficSplit {
             let site = SiteId::from_name(&backend.name);
             let earlier = route.backend_refs[..index].iter().filter(|other| other.name == backend.name);
             let hash_id = site.as_u64().wrapping_add(earlier.count() as u64);
-            WeightedSite { index, site, hash_id, weight: backend.weight }
+            WeightedSite { index, hash_id, weight: backend.weight }
         };
         Self { sites: refs.map(weighted).collect(), split_by: route.split_by.clone() }
     }
@@ -58,25 +49,25 @@ impl TrafficSplit {
         self.sites.is_empty()
     }
 
-    /// Selects a site by weight from among the most eligible ones. Returns `None` if all weights are zero.
-    /// `random(n)` must return a number below `n`.
+    /// Selects a site by weight from among the most eligible ones, and returns its index in the route. Returns
+    /// `None` if all weights are zero. `random(n)` must return a number below `n`.
     pub(super) fn select(
         &self,
         request: &RequestView<'_>,
-        eligibility: impl Fn(SelectedSite) -> SiteEligibility,
+        eligibility: impl Fn(usize) -> SiteEligibility,
         random: impl FnOnce(usize) -> usize,
-    ) -> Option<SelectedSite> {
+    ) -> Option<usize> {
         if let [only] = &*self.sites {
-            return Some(only.selection());
+            return Some(only.index);
         }
-        let best = self.sites.iter().map(|site| eligibility(site.selection())).max()?;
-        let is_best = |site: &&WeightedSite| eligibility(site.selection()) == best;
+        let best = self.sites.iter().map(|site| eligibility(site.index)).max()?;
+        let is_best = |site: &&WeightedSite| eligibility(site.index) == best;
         let sites = || self.sites.iter().filter(is_best);
         if let Some(affinity_key) = self.split_by.as_ref().and_then(|by| affinity_hash(request, by)) {
             let by_rank = |a: &&WeightedSite, b: &&WeightedSite| {
                 a.score(affinity_key).total_cmp(&b.score(affinity_key))
             };
-            return sites().max_by(by_rank).map(|site| site.selection());
+            return sites().max_by(by_rank).map(|site| site.index);
         }
         let sum: usize = sites().map(|site| site.weight as usize).sum();
         let mut remaining = if sum == 0 { 0 } else { random(sum) };
@@ -85,15 +76,11 @@ impl TrafficSplit {
             remaining = remaining.saturating_sub(site.weight as usize);
             is_selected
         });
-        selected.map(|site| site.selection())
+        selected.map(|site| site.index)
     }
 }
 
 impl WeightedSite {
-    fn selection(&self) -> SelectedSite {
-        SelectedSite { index: self.index, site: self.site }
-    }
-
     /// Returns the site's score for a key under weighted rendezvous hashing. Sites win keys in proportion to
     /// their weights, and raising a weight only moves keys to that site.
     fn score(&self, affinity_key: u64) -> f64 {
@@ -135,7 +122,7 @@ mod tests {
     fn select_index(split: &TrafficSplit, fields: &str, user: Option<&str>, random: usize) -> usize {
         let head = request(fields);
         let view = RequestView { user, ..RequestView::unauthenticated(&head) };
-        split.select(&view, |_| SiteEligibility::Healthy, |_| random).unwrap().index
+        split.select(&view, |_| SiteEligibility::Healthy, |_| random).unwrap()
     }
 
     /// Returns the site selected for each of 2,000 users.
@@ -160,8 +147,7 @@ mod tests {
             };
             counts[split
                 .select(&RequestView::unauthenticated(&head), |_| SiteEligibility::Healthy, random)
-                .unwrap()
-                .index] += 1;
+                .unwrap()] += 1;
         }
         assert_eq!(counts, [70, 0, 30]);
         let none = self::split("backendRefs: [{name: a, weight: 0}]");
@@ -184,14 +170,12 @@ mod tests {
             (Withdrawn, Withdrawn, (10, 0)),
             (Down, Down, (10, 0)),
         ] {
-            let eligibility =
-                |selected: SelectedSite| if selected.site == SiteId::from_name("a") { a } else { b };
+            let eligibility = |index| if index == 0 { a } else { b };
             let random = |bound| {
                 assert_eq!(bound, expected.0, "{a:?} {b:?}");
                 0
             };
-            let index =
-                split.select(&RequestView::unauthenticated(&head), eligibility, random).unwrap().index;
+            let index = split.select(&RequestView::unauthenticated(&head), eligibility, random).unwrap();
             assert_eq!(index, expected.1, "{a:?} {b:?}");
         }
     }

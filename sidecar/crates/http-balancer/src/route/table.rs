@@ -57,41 +57,28 @@ impl RouteTable {
     fn add_all(&mut self, route: usize, matches: &[RouteMatch], field: &str, problems: &mut Vec<Problem>) {
         for (index, route_match) in matches.iter().enumerate() {
             let field = format!("{field}[{index}]");
-            self.add(
-                MatchCandidate::new(route, route_match, &field, problems),
-                route_match,
-                &field,
-                problems,
-            );
+            let candidate = MatchCandidate::new(route, route_match, &field, problems);
+            // Normalize the configured path in the same way as request paths.
+            let path = normalize(route_match.path.value.as_bytes());
+            let path = uppercase_escapes(&path);
+            match route_match.path.kind {
+                PathMatchType::Exact => self.exact.entry((&*path).into()).or_default().add(candidate),
+                PathMatchType::PathPrefix => {
+                    let prefix_len = path.strip_suffix(b"/").unwrap_or(&path);
+                    self.prefixes.entry(prefix_len.into()).or_default().add(candidate);
+                }
+                PathMatchType::RegularExpression => {
+                    let path =
+                        compile_regex(&route_match.path.value, &format!("{field}.path.value"), problems);
+                    self.regexes.extend(path.map(|path| (path, candidate)));
+                }
+            }
         }
     }
 
     fn build_indexes(&mut self) {
         self.exact.values_mut().chain(self.prefixes.values_mut()).for_each(CandidateSet::build_index);
         self.regexes.sort_by_key(|(_, candidate)| candidate.precedence());
-    }
-
-    fn add(
-        &mut self,
-        candidate: MatchCandidate,
-        route_match: &RouteMatch,
-        field: &str,
-        problems: &mut Vec<Problem>,
-    ) {
-        // Normalize the configured path in the same way as request paths.
-        let path = normalize(route_match.path.value.as_bytes());
-        let path = uppercase_escapes(&path);
-        match route_match.path.kind {
-            PathMatchType::Exact => self.exact.entry((&*path).into()).or_default().add(candidate),
-            PathMatchType::PathPrefix => {
-                let prefix_len = path.strip_suffix(b"/").unwrap_or(&path);
-                self.prefixes.entry(prefix_len.into()).or_default().add(candidate);
-            }
-            PathMatchType::RegularExpression => {
-                let path = compile_regex(&route_match.path.value, &format!("{field}.path.value"), problems);
-                self.regexes.extend(path.map(|path| (path, candidate)));
-            }
-        }
     }
 
     /// Returns the most specific route that matches a request. `path` must be normalized.

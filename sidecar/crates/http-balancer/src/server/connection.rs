@@ -188,10 +188,7 @@ impl ServerConnection {
                     Poll::Ready(_) => return Poll::Ready(Ok(None)),
                     Poll::Pending => {
                         ready!(self.downstream.deadlines.timer.poll(context));
-                        worker
-                            .upstream
-                            .limit_violations()
-                            .report(ProtectiveLimit::HeaderTimeout, self.downstream.context.peer.describe());
+                        self.report_violation(worker, ProtectiveLimit::HeaderTimeout);
                         return Poll::Ready(Ok(None));
                     }
                 }
@@ -205,6 +202,10 @@ impl ServerConnection {
             }
         })
         .await
+    }
+
+    pub(super) fn report_violation(&self, worker: &HttpWorker, limit: ProtectiveLimit) {
+        worker.upstream.limit_violations().report(limit, self.downstream.context.peer.describe());
     }
 
     /// Sends the error reply for a request that is invalid or that no backend could serve.
@@ -227,10 +228,7 @@ impl ServerConnection {
         rejection: &Rejection,
     ) -> LocalReply {
         if matches!(rejection, Rejection::BadRequest(BadRequest::ChunkMetadataTooLarge)) {
-            worker
-                .upstream
-                .limit_violations()
-                .report(ProtectiveLimit::ChunkMetadata, self.downstream.context.peer.describe());
+            self.report_violation(worker, ProtectiveLimit::ChunkMetadata);
         }
         let use_s3_error = rejection.is_backend_failure()
             && worker.settings().backend_down_response == BackendDownResponse::BackendDown;
@@ -243,23 +241,18 @@ impl ServerConnection {
             response.content_type = XML_CONTENT_TYPE;
             response.body = s3_error_document("ServiceUnavailable", &response.body);
         }
+        let context = &self.downstream.context;
         worker.counters.record_rejection(rejection.cause(), response.status);
-        self.downstream.context.record_failure(rejection.cause().name());
+        context.record_failure(rejection.cause().name());
         if let Some(cause) = causes::for_rejection(rejection) {
-            self.downstream.context.explain(Some(cause));
+            context.explain(Some(cause));
         }
         // The headers of a malformed request cannot be relied on.
         if !matches!(rejection, Rejection::BadRequest(_)) && request.is_grpc() {
             response.content_type = reply::GRPC_CONTENT_TYPE;
-            self.downstream.context.grpc_status.set(Some(reply::grpc_status(response.status)));
+            context.grpc_status.set(Some(reply::grpc_status(response.status)));
         }
-        if let Some(client) = self
-            .downstream
-            .context
-            .peer
-            .address_str()
-            .filter(|_| self.downstream.context.is_unprocessed.get())
-        {
+        if let Some(client) = context.peer.address_str().filter(|_| context.is_unprocessed.get()) {
             response.extra_headers.extend([reply::UNPROCESSED_HEADER, ": ", client, "\r\n"]);
         }
         response

@@ -48,6 +48,10 @@ impl ListenerMetrics {
         self.workers.iter().map(|worker| value(worker)).sum()
     }
 
+    pub(crate) fn connections(&self) -> usize {
+        self.workers.iter().map(|worker| worker.open_connections.load(Ordering::Relaxed)).sum()
+    }
+
     pub(crate) fn call_logs(&self) -> impl Iterator<Item = &CallLog> + Clone {
         self.workers.iter().map(|worker| &worker.calls)
     }
@@ -211,28 +215,28 @@ fn encode_listener_counters(
     encode_family(encoder, &descriptors::RATE_LIMITED, limited)?;
     let routes = filters.iter().flat_map(|(listener, filters)| {
         let routes = filters.routes().into_iter().flat_map(ListenerRoutes::all_counters);
-        routes.flat_map(|route| route.site_stats().map(|counts| (&*listener.name, route.name(), counts)))
+        routes.flat_map(|route| route.sites().map(|counts| (&*listener.name, route.name(), counts)))
     });
     let routes: Vec<_> = routes.collect();
     let routed = routes.iter().flat_map(|(listener, route, counts)| {
-        STATUS_CLASSES.iter().zip(counts.responses).map(move |(class, count)| {
+        STATUS_CLASSES.iter().zip(&counts.responses).map(move |(class, count)| {
             let labels =
-                [("listener", *listener), ("route", *route), ("site", counts.site), ("code", *class)];
-            (labels, MetricValue::Count(count))
+                [("listener", *listener), ("route", *route), ("site", &*counts.name), ("code", *class)];
+            (labels, MetricValue::Count(count.load(Ordering::Relaxed)))
         })
     });
     encode_family(encoder, &descriptors::ROUTE_REQUESTS, routed)?;
     let mut durations = descriptors::ROUTE_DURATION.encode(encoder)?;
     for (listener, route, counts) in &routes {
-        let Some(histogram) = counts.durations else { continue };
-        let totals = Histogram::sum_all(iter::once(histogram));
-        let labels = [("listener", *listener), ("route", *route), ("site", counts.site)];
+        let Some(histogram) = counts.durations.get() else { continue };
+        let totals = Histogram::sum_all(iter::once(&**histogram));
+        let labels = [("listener", *listener), ("route", *route), ("site", &*counts.name)];
         let mut series = durations.encode_family(&labels)?;
         series.encode_histogram::<NoLabelSet>(totals.sum_seconds, totals.count, &totals.buckets, None)?;
     }
     let withdrawn = routes.iter().filter_map(|(listener, route, counts)| {
-        let labels = [("listener", *listener), ("route", *route), ("site", counts.site)];
-        Some((labels, MetricValue::Count(counts.is_withdrawn?.into())))
+        let labels = [("listener", *listener), ("route", *route), ("site", &*counts.name)];
+        Some((labels, MetricValue::Count(counts.is_withdrawn()?.into())))
     });
     encode_family(encoder, &descriptors::CANARY_WITHDRAWN, withdrawn)?;
     let mirroring =
@@ -325,7 +329,7 @@ fn encode_cache_groups(
 
 fn encode_load(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerMetrics>]) -> fmt::Result {
     encode_by_listener(encoder, &descriptors::CONNECTIONS, listeners, |listener| {
-        listener.sum(|worker| worker.open_connections.load(Ordering::Relaxed) as u64)
+        listener.connections() as u64
     })?;
     encode_by_listener(encoder, &descriptors::IN_FLIGHT, listeners, |listener| {
         listener.sum(|worker| worker.inflight_requests.load(Ordering::Relaxed) as u64)
@@ -342,35 +346,7 @@ pub fn metric_groups() -> [MetricGroup; 5] {
     let backends =
         BACKEND_METRICS.iter().map(|backend| backend.metric).chain(descriptors::HEALTH.all_metrics());
     [
-        MetricGroup {
-            title: "Listeners",
-            metrics: vec![
-                &descriptors::OUTCOMES,
-                &descriptors::LOCAL_REPLIES,
-                &descriptors::REJECTIONS,
-                &descriptors::FAILED_HANDSHAKES,
-                &descriptors::PROTECTIVE_LIMIT_HITS,
-                &descriptors::RATE_LIMITED,
-                &descriptors::ROUTE_REQUESTS,
-                &descriptors::ROUTE_DURATION,
-                &descriptors::CANARY_WITHDRAWN,
-                &descriptors::MIRRORED_REQUESTS,
-                &descriptors::SERVING_SITE,
-                &descriptors::FAILOVERS,
-                &descriptors::CONNECTIONS,
-                &descriptors::IN_FLIGHT,
-                &descriptors::REQUEST_DURATION,
-                &descriptors::CACHE_REQUESTS,
-                &descriptors::CACHE_MISSES,
-                &descriptors::CACHE_BYTES,
-                &descriptors::CACHE_ABORTED_BODIES,
-                &descriptors::GROUP_READS,
-                &descriptors::GROUP_BYTES,
-                &descriptors::GROUP_FAILURES,
-                &descriptors::GROUP_MEMBERS,
-                &descriptors::FILL_KEY_REJECTIONS,
-            ],
-        },
+        MetricGroup { title: "Listeners", metrics: descriptors::LISTENER_METRICS.to_vec() },
         MetricGroup {
             title: "Backends",
             metrics: [&descriptors::REQUESTS, &descriptors::GRPC_CALLS, &descriptors::BACKEND_DURATION]

@@ -87,10 +87,7 @@ pub(super) async fn reject_malformed(
 ) -> NextAction {
     tracing::debug!(listener = %worker.listener_name(), %bad, "rejected malformed request");
     if bad == BadRequest::HeadTooLarge {
-        worker
-            .upstream
-            .limit_violations()
-            .report(ProtectiveLimit::HeaderSize, connection.downstream.context.peer.describe());
+        connection.report_violation(worker, ProtectiveLimit::HeaderSize);
     }
     let filters = worker.filters();
     let _log = RequestLog::start(&worker.filter_state, &filters, &connection.downstream.context, request);
@@ -154,7 +151,7 @@ async fn handle_request(
         Err(reply) => return handler.respond_locally(&reply).await,
     };
 
-    let inflight = InflightRequest::start(worker, handler.log.started_at());
+    let inflight = InflightRequest::start(worker, handler.log.started_at);
     let upstream_request =
         build_upstream_request(&filters, request, caller, &routed, changes, peer.is_paired);
     handler.start_mirrors(&routed, &upstream_request);
@@ -197,7 +194,7 @@ async fn handle_request(
         handler.connection.downstream.settle_early_close(matches!(next, NextAction::Disconnected));
     }
     if let Some(status) = handler.connection.downstream.context.effective_status() {
-        routed.record_completion(status, handler.log.started_at());
+        routed.record_completion(status, handler.log.started_at);
     }
     handler.log.finish(matches!(next, NextAction::Disconnected));
     next
@@ -235,7 +232,7 @@ impl<'a> RequestHandler<'a> {
     ) -> Result<FilteredRequest<'a>, FilterResponse> {
         let worker_state = (&self.worker.filter_state, &*self.worker.upstream, &*self.worker.tls);
         let mut filter_context =
-            FilterContext::new(self.request, peer, settings, worker_state, changes, self.log.started_at());
+            FilterContext::new(self.request, peer, settings, worker_state, changes, self.log.started_at);
         let local_response = loop {
             match self.filters.on_request(&mut filter_context) {
                 FilterAction::Continue => break None,
@@ -245,7 +242,7 @@ impl<'a> RequestHandler<'a> {
         };
         self.connection.downstream.context.original_client.set(filter_context.original_client);
         self.connection.downstream.context.is_mesh_denied.set(filter_context.is_mesh_denied);
-        self.log.set_trace(filter_context.trace);
+        self.log.trace = filter_context.trace;
         if let Some(response) = local_response {
             return Err(response);
         }
@@ -282,19 +279,19 @@ impl<'a> RequestHandler<'a> {
         match routes.route(&view, &client.context, picker, random) {
             Ok(RouteDecision::Forward(routed)) => {
                 if let (Some(route), Some(filters)) = (routed.route, routed.filters) {
-                    self.log.set_route(route.name());
+                    self.log.route = Some(route.name());
                     client.deadlines.override_timeouts(route.override_timeouts(client.deadlines.timeouts));
                     filters.request_edits.apply_to_header_lines(&mut changes.added_headers);
                 }
                 Ok(routed)
             }
             Ok(RouteDecision::Respond(route, index, response)) => {
-                self.log.set_route(route.name());
+                self.log.route = Some(route.name());
                 route.record_response(index, response.status.as_u16());
                 Err(response)
             }
             Ok(RouteDecision::InvalidSite(route, index, rejection)) => {
-                self.log.set_route(route.name());
+                self.log.route = Some(route.name());
                 route.record_response(Some(index), rejection.status().as_u16());
                 Err(self.build_rejection(&rejection, route.filters_for_site(Some(index)).cors.as_ref()))
             }

@@ -1,7 +1,7 @@
 //! Verifies and removes the MD5 digest that Amazon S3 appends to a body on request.
 
 use std::{
-    fmt, io,
+    io,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -103,11 +103,5 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for AppendedMd5Body<T> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.source).poll_shutdown(context)
-    }
-}
-
-impl<T> fmt::Debug for AppendedMd5Body<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AppendedMd5Body").field("remaining", &self.remaining).finish_non_exhaustive()
     }
 }

@@ -28,7 +28,6 @@ const MAX_INLINE_BODY_BYTES: usize = 4 * 1024;
 const RETAINED_OUTPUT_CAPACITY: usize = 2 * 1024;
 
 /// A [`Transport`] with input and output buffers.
-#[derive(Debug)]
 pub(crate) struct BufferedStream {
     pub(crate) transport: Transport,
     /// Unconsumed input. `None` while empty, so that an idle connection holds no buffer.

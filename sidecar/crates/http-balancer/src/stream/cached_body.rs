@@ -1,7 +1,7 @@
 //! Presents the body of a cached response as if it came from a backend.
 
 use std::{
-    fmt, io,
+    io,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -73,12 +73,6 @@ impl AsyncRead for CachedBodyStream {
             }
         }
         Poll::Ready(Ok(()))
-    }
-}
-
-impl fmt::Debug for CachedBodyStream {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CachedBodyStream").finish_non_exhaustive()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::{
     cell::Cell,
-    fmt, io,
+    io,
     pin::Pin,
     rc::Rc,
     task::{Context, Poll, ready},
@@ -162,12 +162,6 @@ impl AsyncWrite for MirroredBody {
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
-    }
-}
-
-impl fmt::Debug for MirroredBody {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MirroredBody").field("ended", &self.eof).finish_non_exhaustive()
     }
 }
 

@@ -21,7 +21,6 @@ use super::{
     mirror::MirroredBody,
 };
 
-#[derive(Debug)]
 pub(crate) enum Transport {
     Socket(Stream),
     /// The streams of an HTTP/2 client, served one after another.
@@ -131,7 +130,7 @@ impl Transport {
     /// Returns the local address of a connection to a backend.
     pub(crate) fn local_address(&self) -> Option<SocketAddr> {
         match self {
-            Self::Http2Upstream(upstream) => upstream.connection().local_address(),
+            Self::Http2Upstream(upstream) => upstream.connection().local_address,
             _ => self.socket()?.socket().local_address(),
         }
     }

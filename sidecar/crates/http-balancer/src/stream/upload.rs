@@ -51,7 +51,6 @@ impl From<PumpError> for UploadError {
 }
 
 /// The transfer of a request body to a backend.
-#[derive(Debug)]
 pub(crate) struct RequestUpload {
     framing: Framing,
     pump: BodyPump,

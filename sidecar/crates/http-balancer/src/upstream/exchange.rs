@@ -145,7 +145,7 @@ impl UpstreamExchange {
         if let ResponseSource::Backend(selected) = &mut self.source
             && let Some((call, deadline)) = &mut selected.grpc_call
         {
-            call.set_status(status);
+            call.status = status;
             selected.outcome = deadline.attempt_outcome(status);
         }
     }
@@ -186,11 +186,7 @@ impl UpstreamExchange {
     /// response head. Call this once no more response data is expected.
     pub(crate) fn report_completion(&self) {
         if let Some(selected) = self.selected_backend() {
-            selected.inflight_guard.backend().record_session_outcome(
-                selected.outcome,
-                selected.latency,
-                selected.session,
-            );
+            self.report_outcome(selected.outcome);
         }
     }
 
@@ -199,12 +195,8 @@ impl UpstreamExchange {
             self.record_received_bytes(received);
         }
         if let Some(selected) = self.selected_backend().filter(|_| upload.bytes_sent() > 0) {
-            selected
-                .inflight_guard
-                .backend()
-                .metrics
-                .bytes_sent
-                .fetch_add(upload.bytes_sent(), Ordering::Relaxed);
+            let metrics = &selected.inflight_guard.backend().metrics;
+            metrics.bytes_sent.fetch_add(upload.bytes_sent(), Ordering::Relaxed);
         }
     }
 

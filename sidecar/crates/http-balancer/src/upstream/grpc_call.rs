@@ -13,7 +13,7 @@ use crate::metrics::BackendCounters;
 /// set.
 pub(crate) struct GrpcCallGuard {
     backend: Arc<Backend<BackendCounters>>,
-    status: GrpcStatus,
+    pub(super) status: GrpcStatus,
 }
 
 /// The client's gRPC deadline. After it, DEADLINE_EXCEEDED does not count as a backend failure.
@@ -23,10 +23,6 @@ pub(crate) struct ClientDeadline(Option<Instant>);
 impl GrpcCallGuard {
     pub(super) fn new(backend: &Arc<Backend<BackendCounters>>) -> Self {
         Self { backend: Arc::clone(backend), status: GrpcStatus::CANCELLED }
-    }
-
-    pub(super) fn set_status(&mut self, status: GrpcStatus) {
-        self.status = status;
     }
 }
 

@@ -1,7 +1,7 @@
 //! Determines how the end of a message body is delimited.
 
 use super::{
-    Version,
+    BadRequest, BadResponse, Version,
     summary::{ContentLength, HeaderSummary, TransferEncoding},
 };
 
@@ -19,34 +19,26 @@ pub enum Framing {
     UntilClose,
 }
 
-/// The framing fields are invalid or contradict each other.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FramingError {
-    InvalidContentLength,
-    UnsupportedTransferEncoding,
-    ConflictingFraming,
-}
-
 impl Framing {
     fn from_length(length: u64) -> Self {
         if length == 0 { Self::None } else { Self::Length(length) }
     }
 
     /// Determines the framing of a request. Rejects anything that two servers could interpret differently.
-    pub(super) fn for_request(version: Version, summary: &HeaderSummary) -> Result<Self, FramingError> {
+    pub(super) fn for_request(version: Version, summary: &HeaderSummary) -> Result<Self, BadRequest> {
         match (summary.transfer_encoding, summary.content_length) {
             (TransferEncoding::None, ContentLength::None) => Ok(Self::None),
             (TransferEncoding::None, ContentLength::Single(length)) => Ok(Self::from_length(length)),
             (TransferEncoding::None, ContentLength::Repeated(_) | ContentLength::Invalid) => {
-                Err(FramingError::InvalidContentLength)
+                Err(BadRequest::InvalidContentLength)
             }
             (TransferEncoding::Chunked, ContentLength::None) if version == Version::Http11 => {
                 Ok(Self::Chunked)
             }
             (TransferEncoding::Chunked, ContentLength::None) | (TransferEncoding::Other, _) => {
-                Err(FramingError::UnsupportedTransferEncoding)
+                Err(BadRequest::UnsupportedTransferEncoding)
             }
-            (TransferEncoding::Chunked, _) => Err(FramingError::ConflictingFraming),
+            (TransferEncoding::Chunked, _) => Err(BadRequest::ConflictingFraming),
         }
     }
 
@@ -62,17 +54,17 @@ impl Framing {
 
     /// Determines the framing of a response that may have a body. Chunked encoding overrides
     /// `Content-Length`.
-    pub(super) fn for_response(version: Version, summary: &HeaderSummary) -> Result<Self, FramingError> {
+    pub(super) fn for_response(version: Version, summary: &HeaderSummary) -> Result<Self, BadResponse> {
         match (summary.transfer_encoding, summary.content_length) {
             (TransferEncoding::Chunked, _) if version == Version::Http11 => Ok(Self::Chunked),
             (TransferEncoding::Chunked | TransferEncoding::Other, _) => {
-                Err(FramingError::UnsupportedTransferEncoding)
+                Err(BadResponse::UnsupportedTransferEncoding)
             }
             (TransferEncoding::None, ContentLength::None) => Ok(Self::UntilClose),
             (TransferEncoding::None, ContentLength::Single(length) | ContentLength::Repeated(length)) => {
                 Ok(Self::from_length(length))
             }
-            (TransferEncoding::None, ContentLength::Invalid) => Err(FramingError::InvalidContentLength),
+            (TransferEncoding::None, ContentLength::Invalid) => Err(BadResponse::InvalidContentLength),
         }
     }
 }

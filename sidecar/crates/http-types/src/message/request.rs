@@ -11,7 +11,6 @@ use super::{
     BadRequest, Framing, HEAD_EXTRA_CAPACITY, INITIAL_FIELD_CAPACITY, MAX_FIELDS, MAX_HEAD_BYTES, Version,
     fields::{CONNECTION_UPGRADE_LINE, HeaderFields, ParseMode},
     forwarded::ForwardedHeaderPolicy,
-    framing::FramingError,
     http10::Http10Connection,
     is_equivalent_header_name, parse_header_lines,
     proxy_header::ProxyHeader,
@@ -377,11 +376,7 @@ impl RequestHead {
         if !(self.is_http2 && self.authority.is_some() || is_valid_host(self.host())) {
             return Err(BadRequest::InvalidHost);
         }
-        self.framing = Framing::for_request(self.version, summary).map_err(|error| match error {
-            FramingError::InvalidContentLength => BadRequest::InvalidContentLength,
-            FramingError::UnsupportedTransferEncoding => BadRequest::UnsupportedTransferEncoding,
-            FramingError::ConflictingFraming => BadRequest::ConflictingFraming,
-        })?;
+        self.framing = Framing::for_request(self.version, summary)?;
         self.keep_alive = !summary.has_close_token && (!is_http10 || summary.has_keep_alive_token);
         // Ignore h2c upgrades. Java's client offers one on every first request and works fine over HTTP/1.1.
         let has_upgrade_header = self.fields.values_by_kind(ProxyHeader::Upgrade).next().is_some();

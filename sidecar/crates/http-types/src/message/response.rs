@@ -9,7 +9,6 @@ use super::{
     Framing, HEAD_EXTRA_CAPACITY, INITIAL_FIELD_CAPACITY, MAX_CONNECTION_OPTIONS, MAX_FIELDS, MAX_HEAD_BYTES,
     Method, RequestHead, Version,
     fields::{HeaderFields, ParseMode},
-    framing::FramingError,
     grpc::GrpcStatus,
     http10::Http10Connection,
     parse_header_lines,
@@ -165,16 +164,8 @@ impl ResponseHead {
         if summary.too_many_connection_options {
             return Err(BadResponse::HeadTooLarge);
         }
-        self.framing = if self.is_bodiless(request) {
-            Framing::None
-        } else {
-            Framing::for_response(version, summary).map_err(|error| match error {
-                FramingError::InvalidContentLength => BadResponse::InvalidContentLength,
-                FramingError::UnsupportedTransferEncoding | FramingError::ConflictingFraming => {
-                    BadResponse::UnsupportedTransferEncoding
-                }
-            })?
-        };
+        self.framing =
+            if self.is_bodiless(request) { Framing::None } else { Framing::for_response(version, summary)? };
         if self.status == 101 && !request.requests_upgrade {
             return Err(BadResponse::UnexpectedUpgrade);
         }

@@ -51,7 +51,6 @@ const HELD_STRIPE_DIVISOR: u64 = 4;
 const MAX_UNSHARED_KEYS: usize = 4096;
 
 /// One listener's view of its group.
-#[derive(Debug)]
 pub(crate) struct CacheGroup {
     listener: String,
     /// Whether this sidecar only uses the disks of others.

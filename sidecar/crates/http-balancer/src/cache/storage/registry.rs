@@ -6,7 +6,7 @@
 //! lifetime of a listener.
 
 use std::{
-    fmt, io,
+    io,
     ops::ControlFlow,
     path::PathBuf,
     sync::{Arc, OnceLock, Weak},
@@ -242,11 +242,5 @@ impl Drop for RegistryState {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
-    }
-}
-
-impl fmt::Debug for CacheRegistry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CacheRegistry").finish_non_exhaustive()
     }
 }

@@ -8,7 +8,7 @@ use crds::config::AccessLogFormat;
 use sidecar_http_types::message::RequestHead;
 
 use super::{
-    line::{self, LogRecord, RecordKind},
+    line::{self, LogRecord},
     redact::{QueryRedactor, SECRET_NAMES, SECRET_SUFFIXES},
     span::{self, SpanDetails},
 };
@@ -56,7 +56,7 @@ fn assert_not_leaked(path: &[u8], redactor: &QueryRedactor) {
     assert!(head.parse(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").is_ok());
     let trace = TraceContext::from_headers(&head.fields, 1, true, &mut random);
     let record = LogRecord {
-        kind: RecordKind::Request,
+        kind: "Request",
         time: b"2026-11-22T05:30:00.123Z",
         listener: "web",
         client: None,

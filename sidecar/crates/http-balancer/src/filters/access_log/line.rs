@@ -14,7 +14,7 @@ const MAX_PATH_LEN: usize = 4096;
 const MAX_FIELD_LEN: usize = 256;
 
 /// The logged fields of one request or health check.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LogRecord<'a> {
     /// When the request head was read, in RFC 3339 format.
     pub(super) time: &'a [u8],
@@ -39,7 +39,8 @@ pub(super) struct LogRecord<'a> {
     pub(super) user_agent: Option<&'a [u8]>,
     /// The reason for a local reply, an aborted response or a failed health check.
     pub(super) cause: Option<&'a str>,
-    pub(super) kind: RecordKind,
+    /// `Request`, or `Check` for a health check that the sidecar sent to a backend.
+    pub(super) kind: &'static str,
     /// Name of the matched route.
     pub(super) route: Option<&'a str>,
     pub(super) grpc_status: Option<GrpcStatus>,
@@ -49,22 +50,6 @@ pub(super) struct LogRecord<'a> {
     pub(super) outcome: Option<Outcome>,
     pub(super) cache_result: Option<&'a str>,
     pub(super) cache_reason: Option<&'a str>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RecordKind {
-    Request,
-    /// A health check that the sidecar sent to a backend.
-    HealthCheck,
-}
-
-impl RecordKind {
-    fn name(self) -> &'static [u8] {
-        match self {
-            Self::Request => b"Request",
-            Self::HealthCheck => b"Check",
-        }
-    }
 }
 
 /// Appends one line.
@@ -97,7 +82,7 @@ pub(super) fn write(
     line.write_unescaped("trace", record.trace_id);
     line.write_text("userAgent", truncate(record.user_agent, MAX_FIELD_LEN));
     line.write_unescaped("cause", record.cause.map(str::as_bytes));
-    line.write_unescaped("kind", Some(record.kind.name()));
+    line.write_unescaped("kind", Some(record.kind.as_bytes()));
     // These fields are omitted when unset, so listeners that do not use them keep the same line format.
     if let Some(route) = record.route {
         line.write_text("route", Some(route.as_bytes()));
@@ -148,7 +133,7 @@ mod tests {
         trace_id: None,
         user_agent: None,
         cause: None,
-        kind: RecordKind::Request,
+        kind: "Request",
         route: None,
         grpc_status: None,
         client_id: None,

@@ -33,11 +33,7 @@ use sidecar_core::{
 use sidecar_http_types::message::RequestHead;
 
 pub(super) use self::tap::ListenerTap;
-use self::{
-    line::{LogRecord, RecordKind},
-    redact::QueryRedactor,
-    span::SpanDetails,
-};
+use self::{line::LogRecord, redact::QueryRedactor, span::SpanDetails};
 use super::{FilterState, Filters, mesh_stats, outcome::FinishedCall, trace::TraceContext};
 use crate::context::{CLIENT_GONE, RequestContext};
 
@@ -67,10 +63,10 @@ pub(crate) struct RequestLog<'a> {
     /// The request head, or `None` if the request could not be parsed.
     request: Option<&'a RequestHead>,
     context: Rc<RequestContext>,
-    trace: Option<TraceContext>,
+    pub(crate) trace: Option<TraceContext>,
     /// Name of the matched route.
-    route: Option<&'a str>,
-    started_at: Instant,
+    pub(crate) route: Option<&'a str>,
+    pub(crate) started_at: Instant,
     finished: bool,
     /// Set when the request ends.
     outcome: Outcome,
@@ -122,18 +118,6 @@ impl<'a> RequestLog<'a> {
             finished: false,
             outcome: Outcome::Success,
         }
-    }
-
-    pub(crate) fn started_at(&self) -> Instant {
-        self.started_at
-    }
-
-    pub(crate) fn set_trace(&mut self, trace: Option<TraceContext>) {
-        self.trace = trace;
-    }
-
-    pub(crate) fn set_route(&mut self, route: &'a str) {
-        self.route = Some(route);
     }
 
     /// Marks the request as finished, possibly because the client disconnected.
@@ -188,7 +172,7 @@ impl<'a> RequestLog<'a> {
             trace_id: self.trace.as_ref().map(TraceContext::trace_id),
             user_agent: fields.and_then(|fields| fields.get("user-agent")),
             cause: self.context.failure_cause.get(),
-            kind: RecordKind::Request,
+            kind: "Request",
             route: self.route,
             grpc_status: self.context.grpc_status.get(),
             client_id: peer.client_id(),
@@ -243,7 +227,7 @@ impl Drop for RequestLog<'_> {
         }
         let call = FinishedCall::new(&self.context, self.request, self.started_at);
         self.outcome = call.record(self.filters, &self.state.counters.calls);
-        if let Some(logger) = self.filters.access_log()
+        if let Some(logger) = &self.filters.access_log
             && self.should_log(logger)
         {
             self.write(logger, &mut self.state.log_buffer.borrow_mut());
@@ -251,7 +235,7 @@ impl Drop for RequestLog<'_> {
         if self.filters.tap.has_readers() {
             self.filters.tap.publish_request(self, call.is_health_check);
         }
-        if let (Some(spans), Some(trace)) = (self.filters.span_export(), &self.trace)
+        if let (Some(spans), Some(trace)) = (&self.filters.span_export, &self.trace)
             && trace.span_ids().is_some()
         {
             self.export_span(spans, trace);
@@ -283,29 +267,19 @@ pub(super) fn log_health_check(
     }
     let backend = check.backend.to_string();
     let record = LogRecord {
-        time: &[],
         listener,
-        client: None,
         method: check.request.map(|_| &b"GET"[..]),
         host: check.request.and_then(|get| get.host.as_deref()).map(str::as_bytes),
         path: check.request.map(|HttpProbe { path, .. }| path.as_bytes()),
         status,
-        received_bytes: 0,
-        sent_bytes: 0,
         duration: check.duration,
         site: Some(check.site),
         backend: Some(&backend),
         tries: 1,
-        trace_id: None,
         user_agent: check.request.map(|_| USER_AGENT.as_bytes()),
         cause: check.outcome.err().map(failure_cause),
-        kind: RecordKind::HealthCheck,
-        route: None,
-        grpc_status: None,
-        client_id: None,
-        outcome: None,
-        cache_result: None,
-        cache_reason: None,
+        kind: "Check",
+        ..LogRecord::default()
     };
     if tap.has_readers() {
         let request = TappedRequest {

@@ -188,16 +188,13 @@ impl Listener {
     /// Stops accepting, lets in-flight requests finish and closes connections. Any that remain after
     /// `timeout` are aborted.
     pub async fn drain(self, timeout: Duration) {
-        let threads = &self.metrics.workers;
-        let connections =
-            || threads.iter().map(|worker| worker.open_connections.load(Ordering::Relaxed)).sum();
         let group = async {
             if let Some((socket, counters)) = self.cache_group {
                 let connections = || counters.open_connections.load(Ordering::Relaxed);
                 socket.drain(timeout.min(CACHE_GROUP_DRAIN_TIMEOUT), connections).await;
             }
         };
-        tokio::join!(self.socket.drain(timeout, connections), group);
+        tokio::join!(self.socket.drain(timeout, || self.metrics.connections()), group);
     }
 }
 
@@ -227,7 +224,7 @@ impl ListenerStatus for Listener {
 
     /// Returns the number of open connections, including idle ones.
     fn connections(&self) -> usize {
-        self.metrics.workers.iter().map(|worker| worker.open_connections.load(Ordering::Relaxed)).sum()
+        self.metrics.connections()
     }
 }
 

@@ -56,8 +56,6 @@ pub(crate) struct Http2ClientConnection {
     active_streams: Cell<usize>,
     /// Whether a stream was ever reserved.
     was_used: Cell<bool>,
-    /// Whether a response was ever received.
-    has_received_response: Cell<bool>,
     /// Number of uploads that are blocked by flow control.
     blocked_uploads: Cell<usize>,
     /// The time since which uploads have been blocked by flow control without any of them making progress.
@@ -69,7 +67,7 @@ pub(crate) struct Http2ClientConnection {
     idle_since: Cell<Instant>,
     /// Start of the current [`RESET_WINDOW`] and the number of requests canceled in it.
     reset_window_and_count: Cell<(Instant, u32)>,
-    local_address: Option<SocketAddr>,
+    pub(crate) local_address: Option<SocketAddr>,
     pub(crate) lease: Option<TunnelLease>,
     /// Set while requests wait for a stream.
     stream_released: RefCell<Option<Rc<Notify>>>,
@@ -85,7 +83,7 @@ pub(crate) struct StreamPermit {
     response_count_at_acquire: u64,
     responded: bool,
     /// Whether this is the first request on the connection.
-    is_first_on_connection: bool,
+    pub(super) is_first_on_connection: bool,
     /// Whether the upload is blocked by flow control.
     is_upload_blocked: bool,
 }
@@ -129,7 +127,6 @@ impl Http2ClientConnection {
             is_tls,
             active_streams: Cell::new(0),
             was_used: Cell::new(false),
-            has_received_response: Cell::new(false),
             blocked_uploads: Cell::new(0),
             uploads_blocked_since: Cell::new(now),
             is_retired: Cell::new(false),
@@ -149,10 +146,6 @@ impl Http2ClientConnection {
 
     pub(super) fn scheme(&self) -> &'static [u8] {
         if self.is_tls { b"https" } else { b"http" }
-    }
-
-    pub(crate) fn local_address(&self) -> Option<SocketAddr> {
-        self.local_address
     }
 
     /// Returns `true` once a stream has been reserved.
@@ -229,7 +222,7 @@ impl Http2ClientConnection {
     /// Returns `true` if the connection has received a response before. The backend may close such a
     /// connection just as a new request is sent.
     pub(crate) fn has_received_response(&self) -> bool {
-        self.has_received_response.get()
+        self.response_count.get() > 0
     }
 }
 
@@ -326,11 +319,6 @@ impl StreamPermit {
         &self.connection
     }
 
-    /// Returns `true` if this is the first request on the connection.
-    pub(crate) fn is_first_on_connection(&self) -> bool {
-        self.is_first_on_connection
-    }
-
     /// Records that the upload is blocked by flow control.
     pub(crate) fn record_upload_blocked(&mut self) {
         if !std::mem::replace(&mut self.is_upload_blocked, true) {
@@ -356,7 +344,6 @@ impl StreamPermit {
     pub(crate) fn record_response(&mut self) {
         self.responded = true;
         self.connection.response_count.set(self.connection.response_count.get() + 1);
-        self.connection.has_received_response.set(true);
     }
 }
 

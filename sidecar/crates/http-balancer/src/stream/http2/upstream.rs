@@ -62,7 +62,7 @@ impl UpstreamStream {
 
     /// Returns `true` if this is the first request on its connection.
     pub(crate) fn is_first_on_connection(&self) -> bool {
-        self.permit.is_first_on_connection()
+        self.permit.is_first_on_connection
     }
 
     /// Sends the request head. A failure is reported by the next read or write.

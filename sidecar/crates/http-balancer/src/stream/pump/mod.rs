@@ -39,7 +39,6 @@ use super::buffered_stream::BufferedStream;
 const CHUNKED_TERMINATOR: &[u8] = b"\r\n0\r\n\r\n";
 
 /// Transfers one body from a source to a sink.
-#[derive(Debug)]
 pub(crate) struct BodyPump {
     read_state: BodyReadState,
     /// Whether the source uses chunked encoding.

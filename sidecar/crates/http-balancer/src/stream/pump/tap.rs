@@ -1,9 +1,6 @@
 //! Observes a body in transit, for example to store it in the cache.
 
-use std::{
-    fmt,
-    task::{Context, Poll},
-};
+use std::task::{Context, Poll};
 
 /// Receives a copy of a body in transit.
 pub(crate) trait BodyTap {
@@ -52,10 +49,4 @@ pub(crate) trait BodyTap {
 
     /// Called when the body is complete.
     fn finish(self: Box<Self>) {}
-}
-
-impl fmt::Debug for dyn BodyTap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BodyTap").field("is_active", &self.is_active()).finish_non_exhaustive()
-    }
 }

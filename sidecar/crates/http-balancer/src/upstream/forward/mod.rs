@@ -69,6 +69,8 @@ struct ClassifiedResponse {
     grpc_status: Option<GrpcStatus>,
     outcome: AttemptOutcome,
     latency: Duration,
+    deadline: ClientDeadline,
+    sent_at: Instant,
 }
 
 impl From<UploadError> for ForwardError {
@@ -241,20 +243,11 @@ impl Forwarder<'_> {
                         self.attempts.record_not_sent(&pool, true);
                         continue;
                     }
-                    let response = self
-                        .classify(&mut connection.stream, deadline, self.balancing_latency(sent_at))
-                        .await;
+                    let response = self.classify(&mut connection.stream, deadline, sent_at).await;
                     if !self.try_retry_response(&pool, &connection.stream, &response) {
                         connection.is_pinned = self.upstream_request.request.uses_connection_auth
                             || self.response.uses_connection_auth;
-                        return Ok(self.commit_to_response(
-                            connection,
-                            pool,
-                            inflight_guard,
-                            &response,
-                            deadline,
-                            sent_at,
-                        ));
+                        return Ok(self.commit_to_response(connection, pool, inflight_guard, &response));
                     }
                 }
                 Err(failure) => {
@@ -282,6 +275,7 @@ impl Forwarder<'_> {
         connection: &UpstreamConnection,
         latency: Duration,
     ) -> Result<(), ForwardError> {
+        let report = |limit| self.upstream.limit_violations().report(limit, &pool.backend.address_label);
         let should_retry = match failure {
             AttemptError::ClientDisconnected => return Err(ForwardError::ClientDisconnected),
             AttemptError::Upload(error) => return Err(error.into()),
@@ -312,21 +306,13 @@ impl Forwarder<'_> {
                 self.is_replayable && self.try_reserve_retry(pool)
             }
             AttemptError::HeadersTooLarge => {
-                self.upstream
-                    .limit_violations()
-                    .report(ProtectiveLimit::HeaderSize, &pool.backend.address_label);
-                self.attempts.record_connection_error(
-                    pool,
-                    &BadResponse::HeadTooLarge.to_string(),
-                    connection.reused,
-                    latency,
-                );
+                report(ProtectiveLimit::HeaderSize);
+                let cause = BadResponse::HeadTooLarge.to_string();
+                self.attempts.record_connection_error(pool, &cause, connection.reused, latency);
                 self.is_replayable && self.try_reserve_retry(pool)
             }
             AttemptError::InterimFlood => {
-                self.upstream
-                    .limit_violations()
-                    .report(ProtectiveLimit::InterimResponses, &pool.backend.address_label);
+                report(ProtectiveLimit::InterimResponses);
                 self.attempts.record_interim_flood(pool, latency);
                 false
             }
@@ -365,7 +351,8 @@ impl Forwarder<'_> {
     ) -> Result<(), ForwardError> {
         let PeerReset(reason) = reset;
         let status = GrpcStatus::from_reset(reason);
-        let is_grpc = self.upstream_request.request.is_grpc_call;
+        let UpstreamRequest { request, retry_policy, at_most_once, .. } = *self.upstream_request;
+        let is_grpc = request.is_grpc_call;
         // gRPC servers cancel a call when the client's deadline expires, which is not a backend failure.
         if is_grpc && reason == Reason::CANCEL {
             self.attempts.record_response(
@@ -377,11 +364,7 @@ impl Forwarder<'_> {
             );
         } else {
             self.attempts.record_connection_error(pool, &reset.to_string(), connection.reused, latency);
-            let is_allowed = !self.upstream_request.at_most_once
-                && self
-                    .upstream_request
-                    .retry_policy
-                    .allows_retry_after_reset(self.upstream_request.request, status);
+            let is_allowed = !at_most_once && retry_policy.allows_retry_after_reset(request, status);
             if is_allowed && self.try_reserve_retry(pool) {
                 return Ok(());
             }
@@ -417,8 +400,9 @@ impl Forwarder<'_> {
         &mut self,
         backend: &mut BufferedStream,
         deadline: ClientDeadline,
-        latency: Duration,
+        sent_at: Instant,
     ) -> ClassifiedResponse {
+        let latency = self.balancing_latency(sent_at);
         if self.response.status == 503 {
             self.client.peek_response_body(backend, self.response.framing, MAX_INSPECTED_BODY_BYTES).await;
         }
@@ -430,7 +414,7 @@ impl Forwarder<'_> {
         };
         let grpc_status = if self.is_grpc_response() { self.response.grpc_status() } else { None };
         let outcome = grpc_status.map_or(class.outcome(), |status| deadline.attempt_outcome(status));
-        ClassifiedResponse { class, grpc_status, outcome, latency }
+        ClassifiedResponse { class, grpc_status, outcome, latency, deadline, sent_at }
     }
 
     /// Returns `true` if an application sheds load. Its callers have not asked the mesh for retries, which would
@@ -462,25 +446,18 @@ impl Forwarder<'_> {
         pool: Rc<ConnectionPool>,
         inflight_guard: InFlightGuard<BackendCounters>,
         response: &ClassifiedResponse,
-        deadline: ClientDeadline,
-        sent_at: Instant,
     ) -> UpstreamExchange {
+        let ClassifiedResponse { outcome, latency, deadline, sent_at, .. } = *response;
         self.upload.release_replay_buffer();
         if let Some(log) = self.attempts.log()
-            && response.outcome == AttemptOutcome::Success
+            && outcome == AttemptOutcome::Success
         {
             self.upstream.backends().picker.record_successful_retry(log);
         }
         let grpc_call = self.is_grpc_response().then(|| (GrpcCallGuard::new(&pool.backend), deadline));
-        let selected = SelectedBackend {
-            pool,
-            inflight_guard,
-            outcome: response.outcome,
-            latency: response.latency,
-            session: self.attempts.session,
-            sent_at,
-            grpc_call,
-        };
+        let session = self.attempts.session;
+        let selected =
+            SelectedBackend { pool, inflight_guard, outcome, latency, session, sent_at, grpc_call };
         UpstreamExchange::from_backend(connection, selected)
     }
 
@@ -499,16 +476,8 @@ impl Forwarder<'_> {
         let deadline = self.start_grpc_deadline();
         let failure = match self.send_attempt(&mut connection, &pool, sent_at).await {
             Ok(()) => {
-                let latency = self.balancing_latency(sent_at);
-                let response = self.classify(&mut connection.stream, deadline, latency).await;
-                return Ok(self.commit_to_response(
-                    connection,
-                    pool,
-                    inflight_guard,
-                    &response,
-                    deadline,
-                    sent_at,
-                ));
+                let response = self.classify(&mut connection.stream, deadline, sent_at).await;
+                return Ok(self.commit_to_response(connection, pool, inflight_guard, &response));
             }
             Err(failure) => failure,
         };
@@ -676,6 +645,7 @@ impl Forwarder<'_> {
         sent_at: Instant,
     ) -> Result<(), AttemptError> {
         self.attempts.record_sent();
+        let request = self.upstream_request.request;
         let backend = &pool.backend;
         let default_host =
             || if backend.address.ip().is_some() { &*backend.address_label } else { "localhost" };
@@ -683,37 +653,30 @@ impl Forwarder<'_> {
         let signature_lines = signing.and_then(|signing| signing.lines.as_deref());
         if connection.stream.as_upstream_stream().is_some()
             && signature_lines.is_none()
-            && self.upstream_request.request.signature_requires_http1()
+            && request.signature_requires_http1()
         {
             return Err(match backend.protocol {
                 Some(BackendProtocol::Http2) => AttemptError::bad_request(BadRequest::SignatureRequiresHttp1),
                 _ => AttemptError::Unprocessed(UnprocessedRequest::Http1Required),
             });
         }
-        let preserves_http10 = self.upstream_request.request.preserves_http10()
-            && connection.stream.as_upstream_stream().is_none();
-        let lacks_host = self.upstream_request.request.host().is_empty() && !preserves_http10;
+        let preserves_http10 = request.preserves_http10() && connection.stream.as_upstream_stream().is_none();
+        let lacks_host = request.host().is_empty() && !preserves_http10;
         let rewritten = self.upstream_request.edits.host.or(backend.host_override.as_deref());
         let host = rewritten.or_else(|| lacks_host.then(default_host));
         let edits = RequestEdits { host, signature_lines, ..self.upstream_request.edits };
         connection.stream.write_request(
-            self.upstream_request.request,
+            request,
             signing.map_or(edits, |signing| signing.destination.address.apply(edits)),
         );
-        let unanswered = UnansweredGuard::new(self.upstream, pool, self.upstream_request.request, sent_at);
+        let unanswered = UnansweredGuard::new(self.upstream, pool, request, sent_at);
         let on_slow = |client: &Downstream, can_replay_body: bool, silent_since: Option<Instant>| {
             unanswered.schedule_probe();
             let timeouts = &client.deadlines.timeouts;
             let action = if self.is_replayable && can_replay_body {
                 let planner =
                     self.upstream_request.planner(self.upstream, self.pick_hint, client, &self.attempts);
-                slow_response::evaluate(
-                    planner,
-                    pool,
-                    self.upstream_request.request.host(),
-                    silent_since,
-                    timeouts,
-                )
+                slow_response::evaluate(planner, pool, request.host(), silent_since, timeouts)
             } else {
                 SlowResponseAction::KeepWaiting
             };
@@ -727,7 +690,7 @@ impl Forwarder<'_> {
             client: self.client,
             upload: self.upload,
             backend: &mut connection.stream,
-            request: self.upstream_request.request,
+            request,
             response: self.response,
             forward_interim: self.upstream_request.resume.is_none(),
         };
@@ -736,10 +699,10 @@ impl Forwarder<'_> {
             unanswered.dismiss();
         }
         if preserves_http10 && result.is_ok() && !connection.stream.is_tunnel() {
-            self.response.keep_alive &= self.response.confirms_keep_alive(self.upstream_request.request);
+            self.response.keep_alive &= self.response.confirms_keep_alive(request);
             connection.expects_close = !self.response.keep_alive;
         }
-        if self.upstream_request.request.forwards_close && connection.stream.as_upstream_stream().is_none() {
+        if request.forwards_close && connection.stream.as_upstream_stream().is_none() {
             connection.expects_close = !self.response.keep_alive && !connection.stream.is_tunnel();
             self.response.keep_alive = false;
         }
@@ -837,15 +800,10 @@ impl Forwarder<'_> {
             // connect does not.
             excluded.extend(pool.http2_connections());
         }
-        let mut connecting = pin!(pool.connect(
-            protocol,
-            self.upstream_request.request.uses_connection_auth,
-            &excluded,
-            timeouts
-        ));
+        let request = self.upstream_request.request;
+        let mut connecting = pin!(pool.connect(protocol, request.uses_connection_auth, &excluded, timeouts));
         self.client.deadlines.set_timer(timeouts.first_byte);
-        let unanswered =
-            UnansweredGuard::new(self.upstream, pool, self.upstream_request.request, Instant::now());
+        let unanswered = UnansweredGuard::new(self.upstream, pool, request, Instant::now());
         let result = poll_fn(|context| {
             if let Poll::Ready(result) = connecting.as_mut().poll(context) {
                 match result {
@@ -919,7 +877,7 @@ impl Forwarder<'_> {
         backend: &BufferedStream,
         response: &ClassifiedResponse,
     ) -> bool {
-        let ClassifiedResponse { class, grpc_status, outcome, latency } = *response;
+        let ClassifiedResponse { class, grpc_status, outcome, latency, .. } = *response;
         let status = self.response.status;
         if status < 400 && grpc_status.is_none_or(|status| status == GrpcStatus::OK) {
             return false;
