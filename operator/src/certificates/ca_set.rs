@@ -91,13 +91,11 @@ impl CaSet {
     }
 
     pub(crate) fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self, CertError> {
-        let next = if data.contains_key(NEXT_CA_CERT) {
-            Some(CertKeyPair::from_secret_data(data, NEXT_CA_CERT, NEXT_CA_KEY)?)
-        } else {
-            None
-        };
-        let old =
-            if data.contains_key(OLD_CA_CERT) { Some(RetiredCa::from_secret_data(data)?) } else { None };
+        let next = data
+            .contains_key(NEXT_CA_CERT)
+            .then(|| CertKeyPair::from_secret_data(data, NEXT_CA_CERT, NEXT_CA_KEY));
+        let next = next.transpose()?;
+        let old = data.contains_key(OLD_CA_CERT).then(|| RetiredCa::from_secret_data(data)).transpose()?;
         Ok(Self { current: CertKeyPair::from_secret_data(data, CA_CERT, CA_KEY)?, next, old })
     }
 }

@@ -22,7 +22,7 @@ use super::{
     WebhookCertWatcher, bundle,
     names::WebhookObjectNames,
     pair::CertError,
-    plan::{BundleState, ObservedState, WebhookCertStep, plan, poll_interval_secs},
+    plan::{BundleState, ObservedState, WebhookCertStep, plan},
     replicas,
     secret::SecretStore,
     webhook_certs::{WebhookCertLifetimes, WebhookCerts},
@@ -84,19 +84,14 @@ impl WebhookCertManager {
             }
             secret.mark_unchanged();
             configuration.mark_unchanged();
-            let wait = match tokio::time::timeout(STEP_TIMEOUT, self.run_step())
-                .await
-                .unwrap_or(Err(StepError::TimedOut))
-            {
-                Ok(wait) => wait,
-                Err(error) => {
-                    warn!(
-                        error = format_error_chain(&error),
-                        "failed to renew the webhook's certificates; retrying"
-                    );
-                    RETRY_DELAY
-                }
-            };
+            let result = tokio::time::timeout(STEP_TIMEOUT, self.run_step()).await;
+            let wait = result.unwrap_or(Err(StepError::TimedOut)).unwrap_or_else(|error| {
+                warn!(
+                    error = format_error_chain(&error),
+                    "failed to renew the webhook's certificates; retrying"
+                );
+                RETRY_DELAY
+            });
             policy_configuration.mark_unchanged();
             let wait = match self.publish_for_policies(watcher).await {
                 Ok(()) => wait,
@@ -157,10 +152,7 @@ impl WebhookCertManager {
             (WebhookCertStep::DropOldCaAfterRollout, Some(certs)) => {
                 let ca_pem = &certs.cas.current.certificate;
                 if !replicas::all_replicas_serve_cert_signed_by(&self.client, &self.names, ca_pem).await? {
-                    return Ok(Duration::from_secs(
-                        u64::try_from(poll_interval_secs(self.lifetimes)).unwrap_or(1),
-                    )
-                    .min(RETRY_DELAY));
+                    return Ok(RETRY_DELAY);
                 }
                 certs.without_old_ca()
             }

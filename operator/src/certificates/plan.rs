@@ -116,7 +116,7 @@ fn propagation_secs(lifetimes: WebhookCertLifetimes) -> i64 {
 
 /// Returns the interval between planner runs. It is short even if nothing is due soon, because the wall clock
 /// can jump.
-pub(super) fn poll_interval_secs(lifetimes: WebhookCertLifetimes) -> i64 {
+fn poll_interval_secs(lifetimes: WebhookCertLifetimes) -> i64 {
     (lifetimes.leaf_secs / 20).clamp(1, MAX_POLL_INTERVAL_SECS)
 }
 

@@ -190,11 +190,8 @@ impl Applier {
 /// Returns `true` if the object has the operator's label or, in case the label was removed, lists the
 /// operator in `managedFields`.
 fn is_managed_by_operator(metadata: &ObjectMeta) -> bool {
-    let has_label = metadata
-        .labels
-        .as_ref()
-        .and_then(|labels| labels.get(labels::MANAGED_BY))
-        .is_some_and(|manager| manager == labels::MANAGED_BY_VALUE);
+    let manager = metadata.labels.as_ref().and_then(|labels| labels.get(labels::MANAGED_BY));
+    let has_label = manager.is_some_and(|manager| manager == labels::MANAGED_BY_VALUE);
     let mut managers = metadata.managed_fields.iter().flatten();
     has_label || managers.any(|entry| entry.manager.as_deref() == Some(FIELD_MANAGER))
 }

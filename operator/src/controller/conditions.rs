@@ -15,21 +15,12 @@ pub(super) const NO_SIDECARS_REASON: &str = "NoSidecars";
 /// Maximum length of a condition message in bytes. The API limit is eight times as large.
 const MAX_MESSAGE_LEN: usize = 4096;
 
+/// The variant names are the values of a condition's `status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConditionStatus {
     True,
     False,
     Unknown,
-}
-
-impl ConditionStatus {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::True => "True",
-            Self::False => "False",
-            Self::Unknown => "Unknown",
-        }
-    }
 }
 
 /// The new value of a condition, without its type, generation and transition time.
@@ -122,13 +113,13 @@ pub(super) fn build_condition(
     generation: i64,
     now: Timestamp,
 ) -> Condition {
-    let status = update.status.as_str();
+    let status = format!("{:?}", update.status);
     let transition_time = find_condition(previous, type_)
         .filter(|condition| condition.status == status)
         .map_or(Time(now), |condition| condition.last_transition_time.clone());
     Condition {
         type_: type_.to_owned(),
-        status: status.to_owned(),
+        status,
         reason: update.reason.to_owned(),
         message: update.message.clone(),
         observed_generation: Some(generation),

@@ -6,7 +6,7 @@ use operator_injection::{
     index::{Index, ObjectKey, PodInfo},
     inject::captured::{
         BypassedHostname, RedirectedServices, TLS_BYPASS_WARNING_SUFFIX,
-        names::{TlsOriginatedHost, tls_originated_hosts},
+        names::{CapturedHost, tls_originated_hosts},
     },
     listeners::describe_unprotected_ports,
 };
@@ -71,9 +71,9 @@ fn describe_plaintext_calls(
     ))
 }
 
-fn is_routed_through_sidecar(pod: &PodInfo, name: &TlsOriginatedHost, index: &Index) -> bool {
+fn is_routed_through_sidecar(pod: &PodInfo, name: &CapturedHost<'_>, index: &Index) -> bool {
     let annotation = |key: &str| pod.annotations.get(key).map_or("", String::as_str);
-    let was_recreated = |(namespace, service): &(String, String)| {
+    let was_recreated = |(service, namespace): (&str, &str)| {
         let Some(current) = index.services.get(&ObjectKey::new(namespace, service)) else { return false };
         let redirected = RedirectedServices::from_annotation(annotation(annotations::REDIRECTED_SERVICES));
         redirected
@@ -82,11 +82,11 @@ fn is_routed_through_sidecar(pod: &PodInfo, name: &TlsOriginatedHost, index: &In
     };
     CapturedPort::parse_list(annotation(annotations::INTERCEPTED_PORTS))
         .iter()
-        .any(|port| port.name == name.full_name)
-        && !name.service.as_ref().is_some_and(was_recreated)
+        .any(|port| port.name == name.full_name())
+        && !name.service.is_some_and(was_recreated)
 }
 
-fn explain_bypass(pod: &PodInfo, host: &TlsOriginatedHost) -> String {
+fn explain_bypass(pod: &PodInfo, host: &CapturedHost<'_>) -> String {
     let mut skipped = BypassedHostname::from_annotations(&pod.annotations).into_iter();
     match skipped.find(|skipped| skipped.name.split(':').next() == Some(&host.short_name)) {
         Some(skipped) => format!(

@@ -11,7 +11,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
 use kube::{Api, Client, Config, api::PostParams};
-use kube_lease_manager::{LeaseManager, LeaseManagerBuilder, LeaseManagerError};
+use kube_lease_manager::{LeaseManagerBuilder, LeaseManagerError};
 use operator_diagnosis::errors::format_error_chain;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -99,7 +99,9 @@ impl LeaderElector {
                 }
                 () = shutdown.cancelled() => {
                     leading.send_replace(false);
-                    return release(&manager).await;
+                    // If this times out, the Lease will expire on its own.
+                    let released = tokio::time::timeout(RELEASE_TIMEOUT, manager.release()).await;
+                    return Ok(released.unwrap_or(Ok(()))?);
                 }
             }
         }
@@ -119,14 +121,6 @@ impl LeaderElector {
             Err(kube::Error::Api(status)) if status.is_already_exists() => Ok(()),
             created => created.map(drop),
         }
-    }
-}
-
-async fn release(manager: &LeaseManager) -> Result<(), LeaseError> {
-    match tokio::time::timeout(RELEASE_TIMEOUT, manager.release()).await {
-        Ok(released) => Ok(released?),
-        // The Lease will expire on its own.
-        Err(_) => Ok(()),
     }
 }
 

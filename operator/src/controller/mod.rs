@@ -77,7 +77,7 @@ use operator_injection::index::Index;
 pub use plan::{OperatorInstallation, PlanContext};
 pub use reconcile::Reconciler;
 use tokio::{
-    sync::watch,
+    sync::{Mutex, watch},
     task::JoinSet,
     time::{Instant, timeout},
 };
@@ -155,22 +155,20 @@ async fn run_as_leader(reconciler: &Arc<Reconciler>) {
     let mut jobs = JobQueue::default();
     let mut tasks: JoinSet<CompletedJob> = JoinSet::new();
     let mut failures: HashMap<Job, u32> = HashMap::new();
-    let mut sweeper = Some(GarbageCollector::default());
+    let sweeper = Arc::default();
     loop {
         tokio::select! {
             job = jobs.next() => {
-                let sweeper = if job == Job::CollectGarbage { sweeper.take() } else { None };
-                tasks.spawn(run_job(Arc::clone(reconciler), job, sweeper));
+                tasks.spawn(run_job(Arc::clone(reconciler), job, Arc::clone(&sweeper)));
             }
             Some(completed) = tasks.join_next() => {
-                let CompletedJob { job, garbage_collector: returned, result, elapsed } = match completed {
+                let CompletedJob { job, result, elapsed } = match completed {
                     Ok(completed) => completed,
                     // A panic is a bug. Propagate it so that the process exits and another replica takes
                     // over.
                     Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                     Err(_) => continue,
                 };
-                sweeper = returned.or(sweeper);
                 jobs.finish(&job, result.is_err(), elapsed);
                 if let Job::Reconcile(key) = &job {
                     if reconciler.needs_eviction_pass(key) {
@@ -224,7 +222,6 @@ async fn run_as_leader(reconciler: &Arc<Reconciler>) {
 
 struct CompletedJob {
     job: Job,
-    garbage_collector: Option<GarbageCollector>,
     /// The job's outcome. On success, it says when to run the job again.
     result: Result<RequeueAction, ReconcileError>,
     elapsed: Duration,
@@ -233,7 +230,7 @@ struct CompletedJob {
 async fn run_job(
     reconciler: Arc<Reconciler>,
     job: Job,
-    mut sweeper: Option<GarbageCollector>,
+    sweeper: Arc<Mutex<GarbageCollector>>,
 ) -> CompletedJob {
     let started_at = Instant::now();
     let work = async {
@@ -244,11 +241,11 @@ async fn run_job(
             Job::Evict(key) => reconciler.run_eviction_pass(key).await,
             Job::Rollout(key) => reconciler.advance_rollout(key).await,
             Job::RouteStatus => reconciler.update_route_statuses().await,
-            Job::CollectGarbage => reconciler.sweep(sweeper.get_or_insert_default()).await,
+            Job::CollectGarbage => reconciler.sweep(&mut *sweeper.lock().await).await,
         }
     };
     let result = timeout(JOB_TIMEOUT, work).await.unwrap_or(Err(ReconcileError::TimedOut));
-    CompletedJob { job, garbage_collector: sweeper, result, elapsed: started_at.elapsed() }
+    CompletedJob { job, result, elapsed: started_at.elapsed() }
 }
 
 fn log_job_failure(job: &Job, error: &ReconcileError) {

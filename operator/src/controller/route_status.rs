@@ -1,7 +1,7 @@
 //! Computes the status of each Gateway API route by merging the results of all listeners that the route
 //! attaches to.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crds::policy::{SidecarPolicyStatus, conditions};
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Condition, jiff::Timestamp};
@@ -140,15 +140,12 @@ fn merge_conditions(reports: &[&RouteReport]) -> Vec<(&'static str, ConditionUpd
     } else {
         make_update("Accepted", ConditionStatus::False, "UnsupportedValue", dropped.clone())
     }];
-    let mut problems: Vec<(&str, &str)> = Vec::new();
-    for problem in accepted.iter().flat_map(|report| &report.unresolved_refs) {
-        if !problems.iter().any(|(_, message)| *message == problem.message) {
-            problems.push((problem.reason, &problem.message));
-        }
-    }
-    let resolved = match accepted.iter().flat_map(|report| &report.unresolved_refs).next() {
+    let mut problems: Vec<_> = accepted.iter().flat_map(|report| &report.unresolved_refs).collect();
+    let mut seen = HashSet::new();
+    problems.retain(|problem| seen.insert(&problem.message));
+    let resolved = match problems.first() {
         Some(first) => {
-            let messages: Vec<&str> = problems.iter().map(|(_, message)| *message).collect();
+            let messages: Vec<&str> = problems.iter().map(|problem| problem.message.as_str()).collect();
             let message = format!("requests for these backends get 500: {}", messages.join("; "));
             make_update("ResolvedRefs", ConditionStatus::False, first.reason, message)
         }

@@ -15,20 +15,13 @@ pub(super) fn bypass_condition(policy: &ObjectKey, index: &Index) -> Option<Cond
     let by_policy = index.pods_by_policy(&policy.namespace);
     let combined =
         by_policy.combined_policy_names().iter().filter(|name| names::first_policy_name(name) == policy.name);
-    let mut pod_count = 0;
-    let mut first: Option<(String, BypassedHostname)> = None;
-    for pod in combined.chain([&policy.name]).flat_map(|name| by_policy.injected_pods(name)) {
-        let Some(skipped) = first_bypassed_hostname(pod) else { continue };
-        pod_count += 1;
-        if first.as_ref().is_none_or(|(name, _)| pod.name < *name) {
-            first = Some((pod.name.clone(), skipped));
-        }
-    }
-    let (pod, skipped) = first?;
+    let pods = combined.chain([&policy.name]).flat_map(|name| by_policy.injected_pods(name));
+    let affected: Vec<_> = pods.filter_map(|pod| Some((&pod.name, first_bypassed_hostname(pod)?))).collect();
+    let (pod, skipped) = affected.iter().min_by_key(|(pod, _)| *pod)?;
     let message = format!(
         "{} hostnames that bypass the sidecar. In pod {pod}, {}. See \"Names that are not captured\" in \
          docs/guides/capturing-services.md",
-        pluralize(pod_count, "pod has", "pods have"),
+        pluralize(affected.len(), "pod has", "pods have"),
         skipped.describe()
     );
     Some(ConditionUpdate::new(ConditionStatus::True, skipped.reason.as_str(), message))

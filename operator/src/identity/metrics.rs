@@ -6,7 +6,6 @@ use std::{collections::HashMap, time::Duration};
 use operator_diagnosis::errors::format_error_chain;
 use parking_lot::Mutex;
 use prometheus_client::{
-    encoding::EncodeLabelSet,
     metrics::{
         counter::Counter,
         family::Family,
@@ -23,11 +22,6 @@ use super::{
 };
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct CauseLabels {
-    cause: RejectionCause,
-}
 
 crds::metrics! {
     /// Descriptors of the identity metrics.
@@ -57,7 +51,7 @@ crds::metrics! {
 #[derive(Debug)]
 pub struct IssuerMetrics {
     issued: Counter,
-    rejected: Family<CauseLabels, Counter>,
+    rejected: Family<[(&'static str, RejectionCause); 1], Counter>,
     pub(super) address_wait: Histogram,
     last_logged: Mutex<HashMap<RejectionCause, Instant>>,
 }
@@ -68,7 +62,7 @@ impl IssuerMetrics {
         let metrics = Self::new();
         // Initialize every series to 0. Otherwise the first increment would not show up as an increase.
         for cause in RejectionCause::ALL {
-            drop(metrics.rejected.get_or_create(&CauseLabels { cause }));
+            drop(metrics.rejected.get_or_create(&[("cause", cause)]));
         }
         ISSUED.register(registry, metrics.issued.clone());
         REJECTED.register(registry, metrics.rejected.clone());
@@ -92,7 +86,7 @@ impl IssuerMetrics {
 
     pub(super) fn record_rejection(&self, rejection: &IssueCertError) {
         let cause = rejection.cause();
-        self.rejected.get_or_create(&CauseLabels { cause }).inc();
+        self.rejected.get_or_create(&[("cause", cause)]).inc();
         if self.should_log(cause) {
             warn!(
                 ?cause,

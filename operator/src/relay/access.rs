@@ -3,31 +3,11 @@
 
 use crds::names;
 use operator_injection::index::{Index, ObjectKey};
-use rustls::pki_types::CertificateDer;
 
 use super::mirror::{RelayCache, RelayedKind, WatchTarget};
 use crate::identity::PresentedIdentity;
 
-/// A sidecar, identified by a client certificate that the TLS handshake has verified against the identity
-/// CAs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct RelayClient {
-    /// The sidecar's main policy.
-    policy: ObjectKey,
-    /// Expiry time of the certificate, in Unix seconds.
-    expires_at: i64,
-}
-
-impl RelayClient {
-    /// Returns `None` if this is not a sidecar's identity certificate.
-    pub(super) fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let PresentedIdentity { policy, expires_at } = PresentedIdentity::from_certificate(certificate)?;
-        Some(Self {
-            policy: ObjectKey::new(policy.namespace, names::first_policy_name(&policy.name)),
-            expires_at,
-        })
-    }
-
+impl PresentedIdentity {
     /// Returns `true` if the sidecar may read the requested objects, because a configuration that it may be
     /// running needs them. To read from another namespace, that namespace must also allow it.
     pub(super) fn may_read(
@@ -42,7 +22,8 @@ impl RelayClient {
         }
         let namespace = &self.policy.namespace;
         let WatchTarget { kind, key: target } = selection;
-        let mut policies = index.policies_based_on(&self.policy).into_iter();
+        let main = ObjectKey::new(namespace, names::first_policy_name(&self.policy.name));
+        let mut policies = index.policies_based_on(&main).into_iter();
         match kind {
             RelayedKind::ConfigMap => {
                 target.namespace == *namespace
@@ -77,7 +58,7 @@ mod tests {
         for (namespace, export_to) in [("pay", "shop"), ("vault", ""), ("unlisted", "*")] {
             testing::add_namespace(&index, namespace, export_to);
         }
-        let client = RelayClient { policy: ObjectKey::new("shop", "mesh"), expires_at: 100 };
+        let client = PresentedIdentity { policy: ObjectKey::new("shop", "mesh"), expires_at: 100 };
         let may_read = |namespace: &str| {
             let target =
                 WatchTarget { kind: RelayedKind::EndpointSlice, key: ObjectKey::new(namespace, "web") };
@@ -90,7 +71,7 @@ mod tests {
     fn access_requires_unexpired_cert_and_same_namespace() {
         let index = Index::default();
         testing::add_policy(&index, "shop", "front", "backends: [{addresses: ['10.0.0.1:80']}]");
-        let client = RelayClient { policy: ObjectKey::new("shop", "front"), expires_at: 100 };
+        let client = PresentedIdentity { policy: ObjectKey::new("shop", "front"), expires_at: 100 };
         let may_read = |namespace: &str, now: i64| {
             let selection =
                 WatchTarget { kind: RelayedKind::ConfigMap, key: ObjectKey::new(namespace, "sidecar-front") };

@@ -20,11 +20,11 @@ use serde_json::{Value, json};
 use tokio::{sync::watch::Receiver, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    access::RelayClient,
-    mirror::{ExpiredVersion, RelayCache, RelayedKind, WatchTarget},
+use super::mirror::{ExpiredVersion, RelayCache, RelayedKind, WatchTarget};
+use crate::{
+    identity::PresentedIdentity,
+    server::{ConnectionCloser, PeerCertificate},
 };
-use crate::server::{ConnectionCloser, PeerCertificate};
 
 /// Maximum duration of a watch, regardless of the request's `timeoutSeconds`.
 const MAX_WATCH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -107,7 +107,7 @@ async fn handle_list_or_watch(
     RawQuery(query): RawQuery,
 ) -> Result<Response, RelayError> {
     let caller = peer
-        .and_then(|Extension(peer)| RelayClient::from_certificate(&peer.0))
+        .and_then(|Extension(peer)| PresentedIdentity::from_certificate(&peer.0))
         .ok_or(RelayError::NoCertificate)?;
     let query = ListQuery::parse(kind, query.as_deref().unwrap_or_default());
     let selection = WatchTarget {
@@ -140,7 +140,7 @@ async fn handle_list_or_watch(
 
 fn watch_response(
     state: Arc<RelayState>,
-    caller: RelayClient,
+    caller: PresentedIdentity,
     selection: WatchTarget,
     since: String,
     duration: Duration,
@@ -170,7 +170,7 @@ fn watch_response(
 /// server becomes unreachable.
 struct WatchStream {
     state: Arc<RelayState>,
-    caller: RelayClient,
+    caller: PresentedIdentity,
     target: WatchTarget,
     last_sent_version: String,
     target_changed: Receiver<()>,

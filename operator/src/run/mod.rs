@@ -417,7 +417,12 @@ impl OperatorBuilder {
             });
             return;
         }
-        let names = webhook_object_names(&self.args);
+        let names = WebhookObjectNames {
+            namespace: self.args.namespace.clone(),
+            secret_name: self.args.certificate_secret.clone(),
+            service_name: self.args.webhook_service.clone(),
+            configuration_name: self.args.webhook_configuration.clone(),
+        };
         let watcher = Arc::new(WebhookCertWatcher::default());
         let watches = watch_certificates(
             self.client.clone(),
@@ -527,15 +532,6 @@ fn build_signer(args: &RunArgs) -> Result<Arc<IdentitySigner>, RunError> {
     let lifetimes = IdentityLifetimes::new(ca_validity.as_std(), cert_validity.as_std())?;
     let service = service_dns_names(&args.namespace, &args.identity_service);
     Ok(Arc::new(IdentitySigner::new(args.identity_trust_domain.clone(), service, lifetimes)?))
-}
-
-fn webhook_object_names(args: &RunArgs) -> WebhookObjectNames {
-    WebhookObjectNames {
-        namespace: args.namespace.clone(),
-        secret_name: args.certificate_secret.clone(),
-        service_name: args.webhook_service.clone(),
-        configuration_name: args.webhook_configuration.clone(),
-    }
 }
 
 /// Named tasks that should run for as long as this value lives. Dropping it aborts them.

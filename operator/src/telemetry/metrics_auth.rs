@@ -110,21 +110,17 @@ impl MetricsAuthorizer {
 
 impl IntoResponse for MetricsAuthError {
     fn into_response(self) -> Response {
-        let status = match &self {
-            Self::Unauthenticated => StatusCode::UNAUTHORIZED,
-            Self::Forbidden(_) => StatusCode::FORBIDDEN,
-            Self::TimedOut => StatusCode::SERVICE_UNAVAILABLE,
+        let text = format!("{self}\n");
+        match &self {
+            Self::Unauthenticated => {
+                (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], text).into_response()
+            }
+            Self::Forbidden(_) => (StatusCode::FORBIDDEN, text).into_response(),
+            Self::TimedOut => (StatusCode::SERVICE_UNAVAILABLE, text).into_response(),
             Self::ApiServer(error) => {
                 warn!(error = format_error_chain(error), "failed to authorize metrics request");
-                StatusCode::SERVICE_UNAVAILABLE
+                (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
             }
-        };
-        let mut response = (status, format!("{self}\n")).into_response();
-        if status == StatusCode::UNAUTHORIZED {
-            response
-                .headers_mut()
-                .insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static("Bearer"));
         }
-        response
     }
 }

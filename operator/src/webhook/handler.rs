@@ -78,21 +78,13 @@ pub fn router(state: WebhookState) -> Router {
         policy_fetch_permits: Semaphore::new(MAX_CONCURRENT_POLICY_FETCHES),
         prediction_permit: Arc::new(Semaphore::new(1)),
     };
-    let paths = [
-        ("/inject", AdmissionMode::default()),
-        ("/inject/warn", AdmissionMode { warn_only: true, ..AdmissionMode::default() }),
-        ("/inject/namespace", AdmissionMode { namespace_opt_in: true, ..AdmissionMode::default() }),
-        ("/inject/namespace/warn", AdmissionMode { namespace_opt_in: true, warn_only: true }),
-    ];
-    let add = |router: Router<Arc<HandlerState>>, (path, mode): (&str, AdmissionMode)| {
-        router.route(
-            path,
-            post(move |Extract(shared): Extract<Arc<HandlerState>>, request| admit(shared, mode, request)),
-        )
-    };
-    paths
-        .into_iter()
-        .fold(Router::new(), add)
+    let inject =
+        |mode| post(move |Extract(shared): Extract<Arc<HandlerState>>, request| admit(shared, mode, request));
+    Router::new()
+        .route("/inject", inject(AdmissionMode::default()))
+        .route("/inject/warn", inject(AdmissionMode { namespace_opt_in: false, warn_only: true }))
+        .route("/inject/namespace", inject(AdmissionMode { namespace_opt_in: true, warn_only: false }))
+        .route("/inject/namespace/warn", inject(AdmissionMode { namespace_opt_in: true, warn_only: true }))
         .route("/policies", post(admit_policy))
         .with_state(Arc::new(shared))
 }
@@ -112,14 +104,7 @@ async fn admit(shared: Arc<HandlerState>, mode: AdmissionMode, request: Request)
     let metrics = &shared.state.metrics;
     let started = Instant::now();
     metrics.in_flight.inc();
-    let response = match read_request(&shared, request).await {
-        Ok((body, memory)) => {
-            let response = respond(&shared, mode, &body).await;
-            drop(memory);
-            response
-        }
-        Err(error) => Err(error),
-    };
+    let response = respond(&shared, mode, request).await;
     metrics.in_flight.dec();
     metrics.duration.observe(started.elapsed().as_secs_f64());
     response.unwrap_or_else(|error| reject(&shared, &error))
@@ -163,15 +148,11 @@ async fn read_request(
     let address = request.extensions().get::<ConnectInfo<IpAddr>>();
     let address = address.map_or(Ipv4Addr::UNSPECIFIED.into(), |ConnectInfo(address)| *address);
     let mut memory = shared.body_memory.new_reservation(address);
-    let body = timeout(BODY_READ_TIMEOUT, collect_body(request.into_body(), &mut memory)).await.map_err(
-        |_| {
-            HttpError::new(
-                StatusCode::REQUEST_TIMEOUT,
-                RejectionReason::Slow,
-                "timed out after 3 s reading the request body",
-            )
-        },
-    )??;
+    let message = "timed out after 3 s reading the request body";
+    let too_slow = |_| HttpError::new(StatusCode::REQUEST_TIMEOUT, RejectionReason::Slow, message);
+    let body = timeout(BODY_READ_TIMEOUT, collect_body(request.into_body(), &mut memory))
+        .await
+        .map_err(too_slow)??;
     Ok((body, memory))
 }
 
@@ -211,8 +192,13 @@ fn content_length(headers: &HeaderMap) -> Option<usize> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-async fn respond(shared: &HandlerState, mode: AdmissionMode, body: &[u8]) -> Result<Response, HttpError> {
-    let admission = parse_review(body)?;
+async fn respond(
+    shared: &HandlerState,
+    mode: AdmissionMode,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (body, _memory) = read_request(shared, request).await?;
+    let admission = parse_review(&body)?;
     let response = if admission.is_pod_creation() {
         review_pod(shared, mode, &admission).await
     } else {

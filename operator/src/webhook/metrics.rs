@@ -1,7 +1,7 @@
 //! Webhook metrics. All labels have bounded cardinality, regardless of input.
 
 use prometheus_client::{
-    encoding::{EncodeLabelSet, EncodeLabelValue},
+    encoding::EncodeLabelValue,
     metrics::{
         counter::Counter,
         family::Family,
@@ -44,16 +44,6 @@ impl RejectionReason {
     const ALL: [Self; 5] = [Self::ContentType, Self::TooLarge, Self::Malformed, Self::Slow, Self::Busy];
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OutcomeLabels {
-    outcome: AdmissionOutcome,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ReasonLabels {
-    reason: RejectionReason,
-}
-
 crds::metrics! {
     /// Descriptors of the webhook's metrics.
     pub(crate) const DESCRIPTORS;
@@ -86,8 +76,8 @@ crds::metrics! {
 /// Admission counters and latency.
 #[derive(Debug)]
 pub struct WebhookMetrics {
-    admissions: Family<OutcomeLabels, Counter>,
-    rejections: Family<ReasonLabels, Counter>,
+    admissions: Family<[(&'static str, AdmissionOutcome); 1], Counter>,
+    rejections: Family<[(&'static str, RejectionReason); 1], Counter>,
     pub(super) uncached_policy_reads: Counter,
     pub(super) in_flight: Gauge,
     pub(super) duration: Histogram,
@@ -105,10 +95,10 @@ impl WebhookMetrics {
         };
         // Initialize every series to zero, or its first increment would not show up as an increase.
         for outcome in AdmissionOutcome::ALL {
-            drop(metrics.admissions.get_or_create(&OutcomeLabels { outcome }));
+            drop(metrics.admissions.get_or_create(&[("outcome", outcome)]));
         }
         for reason in RejectionReason::ALL {
-            drop(metrics.rejections.get_or_create(&ReasonLabels { reason }));
+            drop(metrics.rejections.get_or_create(&[("reason", reason)]));
         }
         ADMISSIONS.register(registry, metrics.admissions.clone());
         REJECTIONS.register(registry, metrics.rejections.clone());
@@ -119,10 +109,10 @@ impl WebhookMetrics {
     }
 
     pub(super) fn record_admission(&self, outcome: AdmissionOutcome) {
-        self.admissions.get_or_create(&OutcomeLabels { outcome }).inc();
+        self.admissions.get_or_create(&[("outcome", outcome)]).inc();
     }
 
     pub(super) fn record_rejection(&self, reason: RejectionReason) {
-        self.rejections.get_or_create(&ReasonLabels { reason }).inc();
+        self.rejections.get_or_create(&[("reason", reason)]).inc();
     }
 }

@@ -119,7 +119,7 @@ pub(super) struct ReviewResponse {
     response: AdmissionResponse,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct AdmissionResponse {
     uid: String,
@@ -209,15 +209,7 @@ impl ReviewResponse {
     }
 
     fn new(uid: String, allowed: bool) -> Self {
-        let response = AdmissionResponse {
-            uid,
-            allowed,
-            patch_type: None,
-            patch: None,
-            audit_annotations: None,
-            warnings: Vec::new(),
-            status: None,
-        };
+        let response = AdmissionResponse { uid, allowed, ..AdmissionResponse::default() };
         Self { api_version: API_VERSION, kind: KIND, response }
     }
 

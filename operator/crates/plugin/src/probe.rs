@@ -31,11 +31,8 @@ pub enum ProbeError {
 pub async fn probe(url: &Uri) -> Result<String, ProbeError> {
     let deadline = time::Instant::now() + TOTAL_TIMEOUT;
     loop {
-        let outcome = match time::timeout(ATTEMPT_TIMEOUT, probe_once(url)).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(ProbeError::Timeout { url: display_url(url) }),
-        };
-        match outcome {
+        let outcome = time::timeout(ATTEMPT_TIMEOUT, probe_once(url)).await;
+        match outcome.unwrap_or_else(|_| Err(ProbeError::Timeout { url: display_url(url) })) {
             Err(error)
                 if !matches!(error, ProbeError::Url { .. })
                     && time::Instant::now() + RETRY_INTERVAL < deadline =>

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Client, api::ListParams};
 use operator_diagnosis::{
     diagnosis::Problem,
+    listing::describe_scope,
     traffic::{MeshSurvey, SurveyedPod},
 };
 use operator_injection::sidecar_report::SidecarReport;
@@ -150,12 +151,9 @@ async fn list_pods(
         has_pods = true;
         pods.extend(InjectedPod::from_metadata(&metadata));
     };
-    visit_unfinished_pods(&connection.client, namespace, params, collect).await.map_err(|error| {
-        match namespace {
-            Some(namespace) => ClusterError::api(format!("list pods in namespace {namespace}"), error),
-            None => ClusterError::api("list pods in all namespaces", error),
-        }
-    })?;
+    let listed = visit_unfinished_pods(&connection.client, namespace, params, collect).await;
+    listed
+        .map_err(|error| ClusterError::api(format!("list pods in {}", describe_scope(namespace)), error))?;
     if let SidecarFilter::Policy(policy) = filter {
         pods.retain(|pod| names::is_part_of_combined_policy(policy, &pod.policy));
     }

@@ -10,6 +10,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{DeleteOptions, ObjectMeta, Preconditions},
 };
 use kube::{Api, Client, api::PostParams};
+use operator_diagnosis::sidecars::PodState;
 use operator_injection::index::ObjectKey;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -26,10 +27,7 @@ pub(super) enum EvictionResult {
 
 pub(super) async fn is_pod_ready(client: &Client, namespace: &str, pod: &str) -> Result<bool, kube::Error> {
     let pods = Api::<Pod>::namespaced(client.clone(), namespace);
-    let live_pod = pods.get_opt(pod).await?;
-    let status = live_pod.and_then(|pod| pod.status).unwrap_or_default();
-    let mut conditions = status.conditions.iter().flatten();
-    Ok(conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"))
+    Ok(pods.get_opt(pod).await?.is_some_and(|pod| PodState::new(&pod).is_ready))
 }
 
 /// Returns `true` if the MutatingWebhookConfiguration does not exist. Returns `false` if reading it is

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{
     INITIAL_BACKOFF, MAX_BACKOFF, MAX_EVICTION_RECORDS_PER_NAMESPACE,
-    record::{is_overdue, is_recreated_by_next_attempt},
+    record::{has_replacement_timed_out, is_recreated_by_next_attempt},
 };
 
 /// Eviction state of one policy, across all of its namespaces.
@@ -60,8 +60,9 @@ impl EvictionProgress {
     /// Returns `true` if a replacement is in progress in another namespace.
     pub(super) fn is_evicting_in_other_namespace(&self, namespace: &str) -> bool {
         let mut other_namespace_records = self.records.iter().filter(|record| record.namespace != namespace);
-        other_namespace_records
-            .any(|record| record.state == ReplacementState::Evicting && !is_overdue(record))
+        other_namespace_records.any(|record| {
+            record.state == ReplacementState::Evicting && !has_replacement_timed_out(record, true)
+        })
     }
 
     /// Returns `true` if a replacement pod started without a sidecar. Evicting more pods would then leave

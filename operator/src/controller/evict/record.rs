@@ -194,11 +194,6 @@ fn time_from_secs(second: i64) -> Time {
     Time(Timestamp::from_second(second).unwrap_or_default())
 }
 
-/// Returns `true` if more than [`READY_TIMEOUT_SECS`] have passed since the eviction.
-pub(super) fn is_overdue(eviction: &PodReplacement) -> bool {
-    age_secs(eviction) >= READY_TIMEOUT_SECS
-}
-
 fn age_secs(eviction: &PodReplacement) -> i64 {
     Timestamp::now().as_second() - eviction.since.0.as_second()
 }

@@ -1,8 +1,8 @@
 //! Selects the pods to evict for a policy in one namespace.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
-use crds::policy::{DriftAction, Injection, PodReplacement, ReplacementState, SidecarPolicy};
+use crds::policy::{DriftAction, PodReplacement, ReplacementState, SidecarPolicy};
 use operator_injection::{
     index::{Index, ObjectKey, PodInfo},
     inject::InjectSettings,
@@ -33,16 +33,15 @@ impl<'a> EvictionSnapshot<'a> {
         index: &Index,
         settings: &InjectSettings,
     ) -> Self {
-        let is_restart = |field: fn(&Injection) -> DriftAction| {
-            spec.is_some_and(|spec| field(&spec.spec.injection) == DriftAction::Restart)
-        };
-        let replaces_outdated = is_restart(|injection| injection.on_change);
+        let injection = spec.map(|policy| &policy.spec.injection);
+        let replaces_outdated =
+            injection.is_some_and(|injection| injection.on_change == DriftAction::Restart);
         let mut drifted =
             spec.map(|spec| pod_counts::drifted_pods(policy, spec, index, settings)).unwrap_or_default();
         drifted.retain(|drifted| drifted.drift == PodDrift::NotInjected || replaces_outdated);
         let mut pods = index.pods.values_in(&policy.namespace);
         pods.retain(|pod| !pod.terminating);
-        let replaces_missed = is_restart(|injection| injection.on_missed);
+        let replaces_missed = injection.is_some_and(|injection| injection.on_missed == DriftAction::Restart);
         Self { policy, generation, pods, drifted_pods: drifted, evicts_uninjected_pods: replaces_missed }
     }
 
@@ -84,11 +83,7 @@ impl<'a> EvictionSnapshot<'a> {
             owner.is_some_and(|owner| !is_blocked(owner)) && !progress.is_backing_off(&drifted.pod.uid)
         };
         let mut candidates: Vec<&DriftedPod> = self.pods_to_replace().filter(is_evictable).collect();
-        candidates.sort_by(|a, b| {
-            let first = &a.pod;
-            let second = &b.pod;
-            (a.drift, second.created_at, &first.name).cmp(&(b.drift, first.created_at, &second.name))
-        });
+        candidates.sort_by_key(|drifted| (drifted.drift, Reverse(drifted.pod.created_at), &drifted.pod.name));
         candidates
     }
 

@@ -129,10 +129,9 @@ fn collect_pods(policy: &ObjectKey, spec: &SidecarPolicySpec, index: &Index) -> 
         }
     };
     add(policy, spec);
-    for name in by_policy.combined_policy_names() {
+    for name in by_policy.combinations_with(&policy.name) {
         let key = ObjectKey::new(&policy.namespace, name);
-        if names::is_part_of_combined_policy(&policy.name, name)
-            && let Some(info) = index.policy(&key)
+        if let Some(info) = index.policy(&key)
             && let Ok(combined) = &info.policy
         {
             add(&key, &combined.spec);

@@ -24,7 +24,6 @@ use operator_injection::{
     resolve::{
         ResolvedPolicy,
         deleted::{self, LastAppliedConfig},
-        is_exported_to,
         last_applied::{RetainedBackends, restore_last_applied_backends},
         mesh::MESH_OBJECT,
         resolve,
@@ -144,7 +143,7 @@ fn plan_parsed_policy(
         return rejected_plan("OutOfBounds", error.to_string(), count(None));
     }
     let mut resolution = resolve(&info.key, policy, index, &context.settings.cluster_domain);
-    let permitted = |owner: &str| is_exported_to(index, owner, &info.key.namespace);
+    let permitted = |owner: &str| index.allows_service_access(owner, &info.key.namespace);
     let retained = applied.map_or_else(RetainedBackends::default, |applied| {
         restore_last_applied_backends(&mut resolution.config, &applied.config, permitted)
     });
@@ -339,19 +338,13 @@ fn stale_objects(policy: &ObjectKey, needed: &[DesiredObject], index: &Index) ->
     let is_needed = |kind: OwnedKind, key: &ObjectKey| {
         needed.iter().any(|object| object.kind() == kind && object.key() == *key)
     };
-    let mut stale: Vec<StaleObject> = OwnedKind::ALL
-        .into_iter()
-        .rev()
-        .flat_map(|kind| {
-            index
-                .owned_objects(kind)
-                .entries_where(|info| info.policy == *policy)
-                .into_iter()
-                .filter(move |(key, _)| !is_needed(kind, key))
-                .map(move |(key, info)| StaleObject { kind, key, uid: info.uid.clone() })
-        })
-        .filter(|stale| stale.kind != OwnedKind::Service || !index.is_group_shared(policy))
-        .collect();
+    let mut stale = Vec::new();
+    for kind in OwnedKind::ALL {
+        let owned = index.owned_objects(kind).entries_where(|info| info.policy == *policy);
+        let unneeded = owned.into_iter().filter(|(key, _)| !is_needed(kind, key));
+        stale.extend(unneeded.map(|(key, info)| StaleObject { kind, key, uid: info.uid.clone() }));
+    }
+    stale.retain(|stale| stale.kind != OwnedKind::Service || !index.is_group_shared(policy));
     stale.sort_by(|a, b| (b.kind, &a.key).cmp(&(a.kind, &b.key)));
     stale
 }

@@ -171,11 +171,10 @@ impl Reconciler {
 
     /// Brings the objects and the status of one policy up to date.
     pub(super) async fn reconcile(&self, key: &ObjectKey) -> Result<RequeueAction, ReconcileError> {
-        let kind = PolicyKind::from_key(key);
         let write =
             self.config_writer.write(key, &self.applier).await.map_err(ReconcileError::ReadAppliedConfig)?;
         let Some(ConfigWrite { policy, mut plan, result }) = write else {
-            return self.remove_report_from_status(key, kind).await;
+            return self.publish_report(key, None).await;
         };
         if let Ok(outcome) = result {
             let config_map = ObjectKey::new(&key.namespace, names::policy_object_name(&key.name));
@@ -189,7 +188,7 @@ impl Reconciler {
         }
         // The status is written even if applying failed, so that it shows the error.
         let report = build_report(&plan, applied.as_ref().err());
-        let action = self.publish_report(key, kind, &policy, report).await;
+        let action = self.publish_report(key, Some((&policy, report))).await;
         applied?;
         action
     }
@@ -258,43 +257,21 @@ impl Reconciler {
 
     /// Writes a report to the policy's status. A report for merged policies, or for one namespace of a
     /// cluster policy, is forwarded to the policy whose status aggregates it.
+    /// Without a report, removes the previous one, because the policy no longer applies.
     async fn publish_report(
         &self,
         key: &ObjectKey,
-        kind: PolicyKind<'_>,
-        policy: &PolicyInfo,
-        report: PolicyReport,
+        report: Option<(&PolicyInfo, PolicyReport)>,
     ) -> Result<RequeueAction, ReconcileError> {
-        match kind {
+        let merged = |(policy, report)| (policy, self.merge_with_combined_reports(key, report));
+        match PolicyKind::from_key(key) {
             PolicyKind::Namespaced => {
-                self.write_status(policy, &self.merge_with_combined_reports(key, report)).await
+                if let Some((policy, report)) = report.map(merged) {
+                    return self.write_status(policy, &report).await;
+                }
             }
-            PolicyKind::Combined => {
-                self.report_to_main_policy(key, Some(report));
-                Ok(RequeueAction::AwaitChange)
-            }
-            PolicyKind::ClusterInNamespace => {
-                self.report_to_cluster_policy(
-                    key,
-                    Some((policy.generation, self.merge_with_combined_reports(key, report))),
-                );
-                Ok(RequeueAction::AwaitChange)
-            }
-            PolicyKind::Cluster(name) => self.write_cluster_status(key, name).await,
-        }
-    }
-
-    /// Removes the partial report for `key` from the policy status that aggregates it. Called when `key` no
-    /// longer has any objects to apply.
-    async fn remove_report_from_status(
-        &self,
-        key: &ObjectKey,
-        kind: PolicyKind<'_>,
-    ) -> Result<RequeueAction, ReconcileError> {
-        match kind {
-            PolicyKind::Namespaced => {}
-            PolicyKind::Combined => self.report_to_main_policy(key, None),
-            PolicyKind::ClusterInNamespace => self.report_to_cluster_policy(key, None),
+            PolicyKind::Combined => self.report_to_main_policy(key, report.map(|(_, report)| report)),
+            PolicyKind::ClusterInNamespace => self.report_to_cluster_policy(key, report.map(merged)),
             // A ClusterSidecarPolicy owns no objects directly, so only its status is written.
             PolicyKind::Cluster(name) => return self.write_cluster_status(key, name).await,
         }
@@ -323,10 +300,10 @@ impl Reconciler {
     }
 
     /// Records or removes one namespace's report on a generation of a ClusterSidecarPolicy.
-    fn report_to_cluster_policy(&self, key: &ObjectKey, report: Option<(i64, PolicyReport)>) {
+    fn report_to_cluster_policy(&self, key: &ObjectKey, report: Option<(&PolicyInfo, PolicyReport)>) {
         let Some(info) = self.index.policy_as_written(key) else { return };
         let mut reports = self.reports.lock();
-        let (generation, report) = report.unzip();
+        let (generation, report) = report.map(|(policy, report)| (policy.generation, report)).unzip();
         let is_new_generation = reports.record_generation(key, generation);
         if reports.update(&info.key, &format!("namespace {}", key.namespace), report) || is_new_generation {
             // If one edit affects many namespaces, the queue merges these requeues into one job.
@@ -469,12 +446,7 @@ impl Reconciler {
                     debug!(kind = %stale.kind, object = %stale.key, "skipped deleting object that a pod still uses");
                     // Check again later. The watch cache may never have seen this pod, in which case no event
                     // would signal its termination.
-                    result =
-                        result.map(|next| {
-                            Some(next.map_or(STALE_CACHE_REQUEUE_DELAY, |next| {
-                                next.min(STALE_CACHE_REQUEUE_DELAY)
-                            }))
-                        });
+                    result = result.map(|next| next.into_iter().chain([STALE_CACHE_REQUEUE_DELAY]).min());
                 }
                 Err(error) => {
                     sweeper.record_failure(stale, Instant::now());
@@ -484,11 +456,10 @@ impl Reconciler {
         }
         self.applier.prune(&self.index);
         self.config_writer.retain(|key| self.index.policy(key).is_some());
-        let mut reports = self.reports.lock();
-        reports.retain(|policy| self.index.policy_as_written(policy).is_some());
-        drop(reports);
-        self.evictor.retain_policies(|policy| self.index.policy_as_written(policy).is_some());
-        self.rollouts.retain_policies(|policy| self.index.policy_as_written(policy).is_some());
+        let exists = |policy: &ObjectKey| self.index.policy_as_written(policy).is_some();
+        self.reports.lock().retain(exists);
+        self.evictor.retain_policies(exists);
+        self.rollouts.retain_policies(exists);
         self.status_writer.retain(|policy| match names::strip_cluster_prefix(&policy.name) {
             Some(name) => self.index.cluster_policies.get(&ObjectKey::new("", name)).is_some(),
             None => self.index.policies.get(policy).is_some(),

@@ -100,7 +100,6 @@ impl SurveyedPod {
         let ineffective_keys = opt_in::ineffective_keys(&pod.metadata);
         let annotations = pod.metadata.annotations.unwrap_or_default();
         let mesh = PodMesh::from_annotations(&annotations);
-        let not_captured = annotations.get(annotations::NOT_INTERCEPTED_HOSTS);
         let spec = pod.spec.unwrap_or_default();
         let status = pod.status.unwrap_or_default();
         let containers = || spec.init_containers.iter().flatten().chain(&spec.containers);
@@ -136,7 +135,7 @@ impl SurveyedPod {
             host_ports: ports.filter_map(|(port, number)| port.host_port.and(Some(number))).collect(),
             served_ports: ServedPort::parse_list(served_ports.unwrap_or_default()),
             probed_ports: containers().flat_map(probed_ports).collect(),
-            not_captured: not_captured.map(|text| BypassedHostname::parse_list(text)).unwrap_or_default(),
+            not_captured: BypassedHostname::from_annotations(&annotations),
             has_s3_clients: s3_bypass_reason.is_none() && variable(s3::ADDED_VARIABLE, false).is_some(),
             s3_bypass_reason,
             policy_name: annotations.get(annotations::INJECTED_POLICY).cloned(),
@@ -144,11 +143,7 @@ impl SurveyedPod {
                 .get(annotations::INJECTED_GENERATION)
                 .and_then(|text| text.parse().ok()),
             created_at: pod.metadata.creation_timestamp.map(|time| time.0),
-            policy: None,
-            has_unapplied_rules: false,
-            report: None,
-            status: None,
-            problems: Vec::new(),
+            ..Self::default()
         }
     }
 

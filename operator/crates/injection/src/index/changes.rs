@@ -58,11 +58,10 @@ impl Index {
     /// `policy`.
     fn combined_policies_containing(&self, policy: &ObjectKey) -> Vec<ObjectKey> {
         let by_policy = self.pods_by_policy(&policy.namespace);
-        let names = by_policy
-            .combined_policy_names()
-            .iter()
-            .filter(|name| names::is_part_of_combined_policy(&policy.name, name));
-        names.map(|name| ObjectKey::new(&policy.namespace, name)).collect()
+        by_policy
+            .combinations_with(&policy.name)
+            .map(|name| ObjectKey::new(&policy.namespace, name))
+            .collect()
     }
 
     /// Requeues the affected policies in every namespace that has pods. Also requeues each changed cluster
@@ -147,7 +146,7 @@ impl Index {
         }
         for change in changes.iter().filter(|change| change.after.is_none()) {
             self.effective_policy_cache.remove_namespace(&change.key.name);
-            self.pods_by_policy.remove_namespace(&change.key.name);
+            self.pods_by_policy.lock().remove(&change.key.name);
         }
         self.work_queue.request_garbage_collection_if(!changes.is_empty());
         self.work_queue.request_route_sync_if(!changes.is_empty());

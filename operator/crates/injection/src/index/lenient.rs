@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use crate::{
         index::{ClusterPolicyInfo, Index, ObjectKey, PolicyInfo, testing},
-        inject::select::{PolicySelection, choose_policy},
+        inject::{InjectError, select::choose_policy},
     };
 
     fn object<K: DeserializeOwned>(name: &str, spec: Value) -> MaybeParsed<K> {
@@ -164,10 +164,11 @@ mod tests {
         };
         for combine in [false, true] {
             index.policies.apply_event(Event::Apply(newer(combine)), PolicyInfo::parse);
-            assert_eq!(choice("web"), PolicySelection::Unreadable { name: "newer".to_owned() });
-            assert!(
-                matches!(choice("other"), PolicySelection::Selected(policy) if policy.metadata.name.as_deref() == Some("rest"))
+            assert_eq!(
+                choice("web"),
+                Err(InjectError::UnreadablePolicy { names: vec!["newer".to_owned()], otherwise: None })
             );
+            assert!(matches!(choice("other"), Ok(policy) if policy.metadata.name.as_deref() == Some("rest")));
         }
         assert!(index.policy(&ObjectKey::new("shop", "newer")).unwrap().policy.is_err());
     }

@@ -9,12 +9,12 @@ use crds::{
     names::{self, annotations},
     policy::SidecarPolicy,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{effective::PolicyRevisions, intern::MetadataMap, objects::PodInfo};
 use crate::{
     index::PolicyList,
-    inject::select::{PolicySelection, choose_policy, selector_matches},
+    inject::select::{choose_policy, selector_matches},
 };
 
 /// The pods of one namespace, grouped by policy name.
@@ -61,24 +61,17 @@ impl PodsByPolicy {
     }
 
     pub fn add(&mut self, pod: Arc<PodInfo>, matched_policy: Option<String>) {
-        if let Some(policy) = pod.injected_policy() {
-            self.insert_pod_into_group(policy.to_owned(), &pod, |pods| &mut pods.by_injected_policy);
+        for (groups, policy) in [
+            (&mut self.by_injected_policy, pod.injected_policy()),
+            (&mut self.by_matching_policy, matched_policy.as_deref()),
+        ] {
+            let Some(policy) = policy else { continue };
+            if names::first_policy_name(policy) != policy {
+                self.combined_policy_names.insert(policy.to_owned());
+            }
+            Arc::make_mut(groups.entry(policy.to_owned()).or_default())
+                .insert(pod.name.clone(), Arc::clone(&pod));
         }
-        if let Some(policy) = matched_policy {
-            self.insert_pod_into_group(policy, &pod, |pods| &mut pods.by_matching_policy);
-        }
-    }
-
-    fn insert_pod_into_group(
-        &mut self,
-        policy: String,
-        pod: &Arc<PodInfo>,
-        groups: fn(&mut Self) -> &mut PodGroups,
-    ) {
-        if names::first_policy_name(&policy) != policy {
-            self.combined_policy_names.insert(policy.clone());
-        }
-        Arc::make_mut(groups(self).entry(policy).or_default()).insert(pod.name.clone(), Arc::clone(pod));
     }
 
     pub fn remove(&mut self, pod: &PodInfo, matched_policy: Option<&str>) {
@@ -95,15 +88,10 @@ impl PodsByPolicy {
                 groups.remove(policy);
             }
         }
-        let Self {
-            by_matching_policy: matched,
-            by_injected_policy: injected,
-            combined_policy_names: combinations,
-            ..
-        } = self;
         for policy in [pod.injected_policy(), matched_policy].into_iter().flatten() {
-            if !matched.contains_key(policy) && !injected.contains_key(policy) {
-                combinations.remove(policy);
+            if !self.by_matching_policy.contains_key(policy) && !self.by_injected_policy.contains_key(policy)
+            {
+                self.combined_policy_names.remove(policy);
             }
         }
     }
@@ -119,11 +107,12 @@ impl PodsByPolicy {
         &'a self,
         policy: &'a str,
     ) -> impl Iterator<Item = (&'a str, impl Iterator<Item = &'a Arc<PodInfo>>)> {
-        let combinations = self
-            .combined_policy_names
-            .iter()
-            .filter(move |name| names::is_part_of_combined_policy(policy, name));
-        combinations.map(|name| (name.as_str(), self.matched_pods(name)))
+        self.combinations_with(policy).map(|name| (name.as_str(), self.matched_pods(name)))
+    }
+
+    /// Returns the names of the combinations that `policy` is part of.
+    pub fn combinations_with(&self, policy: &str) -> impl Iterator<Item = &String> {
+        self.combined_policy_names.iter().filter(move |name| names::is_part_of_combined_policy(policy, name))
     }
 
     /// Returns the names of the combined policies (several policies merged into one sidecar) that pods in
@@ -160,11 +149,12 @@ impl<'a> PolicyMatcher<'a> {
             return None;
         }
         let match_key = (pod.labels.clone(), pod.annotations.get(annotations::POLICY).cloned());
-        let choose = || match choose_policy(self.policies, self.namespace, &pod.labels, &pod.annotations) {
-            PolicySelection::Selected(policy) => policy.metadata.name.clone(),
-            PolicySelection::Missing { .. }
-            | PolicySelection::Unreadable { .. }
-            | PolicySelection::NoMatch { .. } => None,
+        let choose = || {
+            choose_policy(self.policies, self.namespace, &pod.labels, &pod.annotations)
+                .ok()?
+                .metadata
+                .name
+                .clone()
         };
         self.cache.entry(match_key).or_insert_with(choose).clone()
     }
@@ -180,8 +170,7 @@ impl<'a> PolicyMatcher<'a> {
 }
 
 /// A lazily built [`PodsByPolicy`] for each namespace.
-#[derive(Default)]
-pub(super) struct PodsByNamespace(Mutex<HashMap<String, NamespacePods>>);
+pub(super) type PodsByNamespace = Mutex<HashMap<String, NamespacePods>>;
 
 #[derive(Default)]
 pub(super) struct NamespacePods {
@@ -189,15 +178,4 @@ pub(super) struct NamespacePods {
     pub(super) revisions: Option<PolicyRevisions>,
     pub(super) policies: PolicyList,
     pub(super) pods: Arc<PodsByPolicy>,
-}
-
-impl PodsByNamespace {
-    /// Drops the entry of a deleted namespace.
-    pub(crate) fn remove_namespace(&self, namespace: &str) {
-        self.lock().remove(namespace);
-    }
-
-    pub(super) fn lock(&self) -> MutexGuard<'_, HashMap<String, NamespacePods>> {
-        self.0.lock()
-    }
 }

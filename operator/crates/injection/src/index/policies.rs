@@ -76,7 +76,8 @@ impl Index {
             kv_group::record_main_group(&mut policy, names::policy_from_label(&label));
         }
         let sources = CombinedPolicySources { deleted_policies, added_listeners, setting_owners };
-        Some(PolicyInfo::from_combined_policy(key.clone(), policy, sources))
+        let info = PolicyInfo::new(key.clone(), &policy.metadata.clone(), Ok(Arc::new(policy)));
+        Some(PolicyInfo { combined_sources: Some(sources), ..info })
     }
 
     /// Returns the entry for a combination in which only unparsable policies remain, if one has a mesh.

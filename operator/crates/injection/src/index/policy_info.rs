@@ -40,24 +40,32 @@ pub struct PolicyInfo {
 impl PolicyInfo {
     pub fn parse(object: MaybeParsed<SidecarPolicy>) -> Option<Self> {
         let key = ObjectKey::from_object(&object);
-        let (metadata, policy, placeholder) = match object.0 {
-            Ok(policy) => (policy.metadata.clone(), Ok(Arc::new(policy)), None),
-            Err(unparsable) => {
-                let placeholder = unparsable.to_selector_placeholder(&key.name);
-                (unparsable.metadata, Err(unparsable.error), placeholder)
-            }
-        };
-        let services =
-            policy.as_deref().map(|policy| referenced_services(policy, &key.namespace)).unwrap_or_default();
-        Some(Self {
+        Some(match object.0 {
+            Ok(policy) => Self::new(key, &policy.metadata.clone(), Ok(Arc::new(policy))),
+            Err(unparsable) => Self {
+                selector_placeholder: unparsable.to_selector_placeholder(&key.name),
+                ..Self::new(key, &unparsable.metadata, Err(unparsable.error))
+            },
+        })
+    }
+
+    pub(super) fn new(
+        key: ObjectKey,
+        metadata: &ObjectMeta,
+        policy: Result<Arc<SidecarPolicy>, String>,
+    ) -> Self {
+        Self {
+            referenced_services: policy
+                .as_deref()
+                .map(|policy| referenced_services(policy, &key.namespace))
+                .unwrap_or_default(),
             key,
-            uid: metadata.uid.unwrap_or_default(),
+            uid: metadata.uid.clone().unwrap_or_default(),
             generation: metadata.generation.unwrap_or_default(),
             policy,
-            selector_placeholder: placeholder,
-            referenced_services: services,
+            selector_placeholder: None,
             combined_sources: None,
-        })
+        }
     }
 
     /// Returns the policy to use for pod matching: the parsed one, or else its placeholder.
@@ -69,26 +77,6 @@ impl PolicyInfo {
     pub fn with_policy(&self, policy: Arc<SidecarPolicy>) -> Self {
         let services = referenced_services(&policy, &self.key.namespace);
         Self { policy: Ok(policy), referenced_services: services, ..self.clone() }
-    }
-
-    /// Creates the entry for several policies that were merged into one.
-    pub(crate) fn from_combined_policy(
-        key: ObjectKey,
-        policy: SidecarPolicy,
-        parts: CombinedPolicySources,
-    ) -> Self {
-        let services = referenced_services(&policy, &key.namespace);
-        let uid = policy.metadata.uid.clone();
-        let generation = policy.metadata.generation;
-        Self {
-            key,
-            uid: uid.unwrap_or_default(),
-            generation: generation.unwrap_or_default(),
-            policy: Ok(Arc::new(policy)),
-            selector_placeholder: None,
-            referenced_services: services,
-            combined_sources: Some(parts),
-        }
     }
 
     /// Returns `false` if this entry merges several policies and one of them has been deleted.
@@ -201,12 +189,7 @@ impl ClusterPolicyInfo {
     /// Returns `true` if the policy provides defaults but no sidecar features. Such a policy matches no pods.
     pub fn is_defaults_only(&self) -> bool {
         let is_empty = |policy: &Arc<SidecarPolicy>| {
-            let spec = &policy.spec;
-            spec.listeners().next().is_none()
-                && spec.mesh.is_none()
-                && spec.kv.is_none()
-                && spec.files.is_none()
-                && spec.aws_credentials.is_none()
+            policy.spec.mesh.is_none() && !select::has_features_besides_mesh(&policy.spec)
         };
         self.defaults.is_some() && self.policy().map_or(!self.has_sidecar_features, is_empty)
     }
@@ -225,21 +208,13 @@ impl ClusterPolicyInfo {
     /// Returns this cluster policy as it applies in the namespace of `key`. If that namespace is empty, the
     /// result represents the ClusterSidecarPolicy object itself, which holds the status.
     pub(crate) fn to_policy_info(&self, key: ObjectKey) -> PolicyInfo {
-        let services = self
-            .policy
-            .as_deref()
-            .map(|policy| referenced_services(policy, &key.namespace))
-            .unwrap_or_default();
-        let Self { uid, generation, policy, selector_placeholder: placeholder, .. } = self.clone();
-        PolicyInfo {
-            key,
-            uid,
-            generation,
-            policy,
-            selector_placeholder: placeholder,
-            referenced_services: services,
-            combined_sources: None,
-        }
+        let metadata = ObjectMeta {
+            uid: Some(self.uid.clone()),
+            generation: Some(self.generation),
+            ..ObjectMeta::default()
+        };
+        let info = PolicyInfo::new(key, &metadata, self.policy.clone());
+        PolicyInfo { selector_placeholder: self.selector_placeholder.clone(), ..info }
     }
 }
 

@@ -74,8 +74,9 @@ impl Index {
 
     /// Returns the Services that have an attached route with a backend that satisfies `predicate`.
     pub(super) fn services_routing_to(&self, predicate: impl Fn(&ObjectKey) -> bool) -> BTreeSet<ObjectKey> {
-        let routes = self.all_routes().into_iter().filter(|route| route.has_backend(&predicate));
-        routes.flat_map(|route| route.parent_services().collect::<Vec<_>>()).collect()
+        let mut routes = self.all_routes();
+        routes.retain(|route| route.backend_services().any(|service| predicate(&service)));
+        routes.iter().flat_map(|route| route.parent_services()).collect()
     }
 
     /// Requeues every policy that uses one of these Services.

@@ -91,8 +91,7 @@ pub(super) fn file_access_errors(pod: &PodView<'_>, policy: &SidecarPolicy, user
 /// Finds an application mount that conflicts with a mount at `path`, and returns its container name and mount
 /// path. A mount conflicts if it is at `path`, below `path`, or above `path` and read-only.
 fn find_conflicting_mount<'a>(pod: &PodView<'a>, path: &str) -> Option<(&'a str, &'a str)> {
-    let containers = pod.init_containers().iter().chain(pod.containers());
-    let mounts = containers.filter(|container| name(container) != SIDECAR_CONTAINER).flat_map(|container| {
+    let mounts = pod.containers_besides_sidecar().flat_map(|container| {
         volume_mounts(container)
             .filter(|mount| name(mount) != volumes::FILES)
             .filter_map(move |mount| Some((container, mount, mount.get("mountPath")?.as_str()?)))

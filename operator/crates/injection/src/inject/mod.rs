@@ -29,7 +29,7 @@ pub(crate) mod networks;
 pub mod openshift;
 pub mod opt_in;
 mod overrides;
-mod patch;
+pub(crate) mod patch;
 mod placement;
 mod pod;
 mod pod_copy;
@@ -74,7 +74,6 @@ use pod_profile::PodProfile;
 use record::injection_annotations;
 use requirements::PodStage;
 pub use resources::{DEFAULT_CPU_LIMIT, DEFAULT_MEMORY_LIMIT_MIB};
-use select::PolicySelection;
 use serde_json::Value;
 use services::ServiceInfoSource;
 use template::SidecarTemplate;
@@ -322,7 +321,10 @@ fn inject_opted_in_pod(
         if !pod::mounts_config(container) {
             return Err(InjectError::IncompleteInjection);
         }
-        let policy = find_recorded_policy(policies, namespace, recorded)?;
+        // The pod keeps the policy of its earlier injection, even if other policies have been created since.
+        let policy = select::resolve_recorded_policy(policies, namespace, recorded).ok_or_else(|| {
+            InjectError::MissingRecordedPolicy { namespace: namespace.to_owned(), name: recorded.to_owned() }
+        })?;
         // A patch cannot change how the pod's traffic is captured.
         let start_again = || {
             let stripped = uninject::without_sidecar(request.pod);
@@ -373,7 +375,7 @@ fn inject_opted_in_pod(
         return Ok(requirements::record(decision, pod, &unmet));
     }
     conflict::check_reserved_names(pod)?;
-    let policy = select_policy(policies, namespace, &pod.labels(), &annotations)?;
+    let policy = select::choose_policy(policies, namespace, &pod.labels(), &annotations)?;
     guards::check(policies, &policy, namespace, &pod.labels(), &annotations)?;
     conflict::check_config_volume(pod, &policy)?;
     conflict::check_kv_group_label(pod, &policy)?;
@@ -439,41 +441,6 @@ impl TrafficPlan {
             "container {container} has the sidecar's group, so its calls bypass the sidecar: change runAsGroup"
         )))
     }
-}
-
-fn select_policy(
-    policies: &[Arc<SidecarPolicy>],
-    namespace: &str,
-    labels: &BTreeMap<String, String>,
-    annotations: &BTreeMap<String, String>,
-) -> Result<Arc<SidecarPolicy>, InjectError> {
-    let namespace_name = || namespace.to_owned();
-    match select::choose_policy(policies, namespace, labels, annotations) {
-        PolicySelection::Selected(policy) => Ok(policy),
-        PolicySelection::Missing { name, existing_policy_names: existing } => {
-            Err(InjectError::MissingPolicy { namespace: namespace_name(), name, existing })
-        }
-        PolicySelection::Unreadable { name } => {
-            Err(InjectError::UnreadablePolicy { names: vec![name], otherwise: None })
-        }
-        PolicySelection::NoMatch { reasons } => {
-            Err(InjectError::NoMatchingPolicy { namespace: namespace_name(), reasons })
-        }
-    }
-}
-
-/// Looks up the policy that an earlier injection recorded on the pod. The pod keeps that policy even if other
-/// policies have been created since.
-fn find_recorded_policy(
-    policies: &[Arc<SidecarPolicy>],
-    namespace: &str,
-    name: &str,
-) -> Result<Arc<SidecarPolicy>, InjectError> {
-    let policy = select::resolve_recorded_policy(policies, namespace, name);
-    policy.ok_or_else(|| InjectError::MissingRecordedPolicy {
-        namespace: namespace.to_owned(),
-        name: name.to_owned(),
-    })
 }
 
 /// Builds the full injection patch for a pod that has no sidecar yet.

@@ -125,12 +125,13 @@ pub(super) fn append_to_container_list(
 
 /// Returns the patched pod, or an unchanged copy if the patch does not apply.
 pub(super) fn apply(pod: &Value, patch: &[PatchOperation]) -> Value {
-    let mut changed = pod.clone();
-    let patch = serde_json::to_value(patch).and_then(serde_json::from_value::<json_patch::Patch>);
-    match patch.map(|patch| json_patch::patch(&mut changed, &patch)) {
-        Ok(Ok(())) => changed,
-        _ => pod.clone(),
-    }
+    try_apply(pod.clone(), patch).unwrap_or_else(|| pod.clone())
+}
+
+pub(crate) fn try_apply(mut pod: Value, patch: &[PatchOperation]) -> Option<Value> {
+    let patch: json_patch::Patch = serde_json::to_value(patch).and_then(serde_json::from_value).ok()?;
+    json_patch::patch(&mut pod, &patch).ok()?;
+    Some(pod)
 }
 
 fn has_list(pod: &PodView<'_>, key: &str) -> bool {

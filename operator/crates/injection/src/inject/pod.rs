@@ -60,6 +60,14 @@ impl<'a> PodView<'a> {
         self.spec_list("containers")
     }
 
+    /// Returns all init containers and containers except the sidecar.
+    pub(super) fn containers_besides_sidecar(&self) -> impl Iterator<Item = &'a Value> + use<'a> {
+        self.init_containers()
+            .iter()
+            .chain(self.containers())
+            .filter(|other| name(other) != SIDECAR_CONTAINER)
+    }
+
     pub(super) fn volumes(&self) -> &'a [Value] {
         self.spec_list("volumes")
     }
@@ -197,7 +205,7 @@ pub(super) fn volume_mounts(container: &Value) -> impl Iterator<Item = &Value> {
     container.get("volumeMounts").and_then(Value::as_array).into_iter().flatten()
 }
 
-fn string_entries(map: Option<&Map<String, Value>>) -> BTreeMap<String, String> {
+pub(super) fn string_entries(map: Option<&Map<String, Value>>) -> BTreeMap<String, String> {
     let entries = map.into_iter().flatten();
     entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
 }

@@ -11,8 +11,7 @@ use kube::ResourceExt;
 use serde_json::{Map, Value};
 
 use super::{
-    InjectDecision, InjectError, InjectRequest, InjectSettings, PatchOperation, PlatformInfo, inject,
-    injection_annotations,
+    InjectDecision, InjectError, InjectRequest, InjectSettings, PlatformInfo, inject, injection_annotations,
     patch::{self, add},
     pod::{self, PodView},
     pod_profile::PodProfile,
@@ -38,14 +37,8 @@ pub(super) fn decide_for_copied_pod(
     let policy = name.and_then(|name| select::resolve_recorded_policy(policies, request.namespace, &name));
     match (pod.sidecar(), policy) {
         (Some(sidecar), _) if !pod::mounts_config(sidecar) => None,
-        (Some(sidecar), Some(policy)) => {
-            let image = sidecar.get("image").and_then(Value::as_str).unwrap_or_default();
-            let record = rebuild_annotations(&pod, &policy, platform, image, settings);
-            Some(record.map(|record| {
-                let decide =
-                    |pod: &Value| inject(&InjectRequest { pod, ..*request }, policies, platform, settings);
-                keep_existing_sidecar(request.pod, &patch::set_annotations(&pod, record), decide)
-            }))
+        (Some(_), Some(policy)) => {
+            Some(keep_existing_sidecar(request, &policy, policies, platform, settings))
         }
         (Some(_), None) => {
             let reason = "it was copied with its sidecar, whose policy no longer exists".to_owned();
@@ -63,34 +56,28 @@ pub(super) fn decide_for_copied_pod(
     }
 }
 
-/// Rebuilds the annotations that the webhook would have written for this sidecar.
-fn rebuild_annotations(
-    pod: &PodView<'_>,
-    policy: &SidecarPolicy,
-    platform: PlatformInfo,
-    image: &str,
-    settings: &InjectSettings,
-) -> Result<Vec<(&'static str, String)>, InjectError> {
-    let profile = PodProfile::from_pod(pod, platform);
-    let template = SidecarTemplate::new(policy, &pod.annotations()?, &profile, platform, image, settings)?;
-    injection_annotations(pod, policy, &template, &profile)
-}
-
 /// Restores the injection annotations on a copied pod. The sidecar container is left unchanged, because it
 /// may be the one being debugged.
 fn keep_existing_sidecar(
-    pod: &Value,
-    record: &[PatchOperation],
-    decide: impl FnOnce(&Value) -> InjectDecision,
-) -> InjectDecision {
-    match decide(&patch::apply(pod, record)) {
-        InjectDecision::Inject { policy, generation, patch, .. } => {
-            let patch = record.iter().cloned().chain(patch).collect();
-            // The warnings were already reported for the original pod.
-            InjectDecision::Inject { policy, generation, patch, warnings: Vec::new() }
-        }
-        decision => decision,
+    request: &InjectRequest<'_>,
+    policy: &SidecarPolicy,
+    policies: &[Arc<SidecarPolicy>],
+    platform: PlatformInfo,
+    settings: &InjectSettings,
+) -> Result<InjectDecision, InjectError> {
+    let pod = PodView::new(request.pod);
+    let image = pod.sidecar().and_then(|sidecar| sidecar["image"].as_str()).unwrap_or_default();
+    let profile = PodProfile::from_pod(&pod, platform);
+    let template = SidecarTemplate::new(policy, &pod.annotations()?, &profile, platform, image, settings)?;
+    let record = patch::set_annotations(&pod, injection_annotations(&pod, policy, &template, &profile)?);
+    let annotated = patch::apply(request.pod, &record);
+    let mut decision = inject(&InjectRequest { pod: &annotated, ..*request }, policies, platform, settings);
+    if let InjectDecision::Inject { patch, warnings, .. } = &mut decision {
+        patch.splice(..0, record);
+        // The warnings were already reported for the original pod.
+        warnings.clear();
     }
+    Ok(decision)
 }
 
 /// Removes the volumes and host aliases left by the original injection, and annotates the pod to use the same

@@ -3,17 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use crds::{
-    names::{SIDECAR_CONTAINER, annotations},
-    units::Quantity,
-};
+use crds::{names::annotations, units::Quantity};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
     PlatformInfo,
     limit_range::LimitRange,
-    pod::{PodView, name},
+    pod::{PodView, string_entries},
 };
 
 /// Maximum size of a node selector that is recorded in the annotation. A pod with a larger selector is
@@ -90,25 +87,19 @@ impl PodProfile {
 
 /// Returns the pod's `nodeSelector`, or an empty one if it is too long to record.
 pub(super) fn node_selector(pod: &PodView<'_>) -> BTreeMap<String, String> {
-    let selector = pod.spec.and_then(|spec| spec.get("nodeSelector")?.as_object());
-    let labels = selector.into_iter().flatten();
-    let labels: BTreeMap<String, String> =
-        labels.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect();
+    let labels = string_entries(pod.spec.and_then(|spec| spec.get("nodeSelector")?.as_object()));
     let length: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
     if length > MAX_NODE_SELECTOR_BYTES { BTreeMap::new() } else { labels }
 }
 
 fn has_storage_limit(pod: &PodView<'_>) -> bool {
-    let containers = pod.init_containers().iter().chain(pod.containers());
-    let mut user_containers = containers.filter(|container| name(container) != SIDECAR_CONTAINER);
-    user_containers.any(|container| container.pointer("/resources/limits/ephemeral-storage").is_some())
+    pod.containers_besides_sidecar()
+        .any(|container| container.pointer("/resources/limits/ephemeral-storage").is_some())
 }
 
 /// Returns `true` if the pod would be in the Guaranteed QoS class without the sidecar.
 fn is_guaranteed(pod: &PodView<'_>) -> bool {
-    let containers = || pod.init_containers().iter().chain(pod.containers());
-    let mut user_containers =
-        containers().filter(|container| name(container) != SIDECAR_CONTAINER).peekable();
+    let mut user_containers = pod.containers_besides_sidecar().peekable();
     user_containers.peek().is_some() && user_containers.all(requests_equal_limits)
 }
 

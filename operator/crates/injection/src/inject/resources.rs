@@ -5,7 +5,7 @@ use std::fmt;
 
 use crds::{
     names::annotations,
-    policy::{CacheSpec, ResourceAmounts, Resources, SidecarPolicy, SidecarPolicySpec},
+    policy::{CacheSpec, Resources, SidecarPolicy, SidecarPolicySpec},
     units::{ByteSize, Quantity},
 };
 use kube::ResourceExt;
@@ -66,53 +66,30 @@ impl SidecarResources {
         let range = profile.limit_range.restrict_to(bounds);
         let Resources { requests, limits } = &policy.spec.injection.resources;
         let kv_size = policy.spec.kv.as_ref().map(|kv| &kv.max_size);
-        let pick = |overridden: &Option<Quantity>,
-                    annotation,
-                    from_policy: &Option<Quantity>,
-                    field,
-                    pod_level: bool| {
-            let overridden = overridden.clone().map(|quantity| ConfiguredQuantity {
-                quantity,
-                source: QuantitySource::Annotation(annotation),
-            });
-            overridden.or_else(|| {
-                let source = QuantitySource::Policy { policy: policy.name_any(), field };
-                from_policy
-                    .clone()
-                    .filter(|_| !pod_level)
-                    .map(|quantity| ConfiguredQuantity { quantity, source })
-            })
+        let from_policy = |amount: &Option<Quantity>, field: &str| {
+            let quantity = amount.clone()?;
+            let source = format!("spec.injection.resources.{field} of policy {}", policy.name_any());
+            Some(ConfiguredQuantity { quantity, source })
         };
-        let overridden = overrides;
-        let cpu = profile.cpu_of_pod;
-        let memory = profile.memory_of_pod;
-        let cpu_request =
-            pick(&overridden.cpu_request, annotations::CPU_REQUEST, &requests.cpu, "requests.cpu", cpu);
-        let cpu_limit = pick(&overridden.cpu_limit, annotations::CPU_LIMIT, &limits.cpu, "limits.cpu", cpu);
-        let memory_request = pick(
-            &overridden.memory_request,
-            annotations::MEMORY_REQUEST,
-            &requests.memory,
-            "requests.memory",
-            memory,
-        );
-        let memory_limit = pick(
-            &overridden.memory_limit,
-            annotations::MEMORY_LIMIT,
-            &limits.memory,
-            "limits.memory",
-            memory,
-        );
+        let from_annotation = |amount: &Option<Quantity>, annotation: &str| {
+            Some(ConfiguredQuantity { quantity: amount.clone()?, source: format!("annotation {annotation}") })
+        };
+        let cpu = |amount, field| from_policy(amount, field).filter(|_| !profile.cpu_of_pod);
+        let memory = |amount, field| from_policy(amount, field).filter(|_| !profile.memory_of_pod);
+        let cpu_request = from_annotation(&overrides.cpu_request, annotations::CPU_REQUEST)
+            .or_else(|| cpu(&requests.cpu, "requests.cpu"));
+        let cpu_limit = from_annotation(&overrides.cpu_limit, annotations::CPU_LIMIT)
+            .or_else(|| cpu(&limits.cpu, "limits.cpu"));
+        let memory_request = from_annotation(&overrides.memory_request, annotations::MEMORY_REQUEST)
+            .or_else(|| memory(&requests.memory, "requests.memory"));
+        let memory_limit = from_annotation(&overrides.memory_limit, annotations::MEMORY_LIMIT)
+            .or_else(|| memory(&limits.memory, "limits.memory"));
 
         for (request, limit) in [(&cpu_request, &cpu_limit), (&memory_request, &memory_limit)] {
             check_request_within_limit(request.as_ref(), limit.as_ref())?;
         }
-        let storage = |amounts: &ResourceAmounts, field| {
-            let source = QuantitySource::Policy { policy: policy.name_any(), field };
-            amounts.ephemeral_storage.clone().map(|quantity| ConfiguredQuantity { quantity, source })
-        };
-        let storage_request = storage(requests, "requests.ephemeral-storage");
-        let storage_limit = storage(limits, "limits.ephemeral-storage");
+        let storage_request = from_policy(&requests.ephemeral_storage, "requests.ephemeral-storage");
+        let storage_limit = from_policy(&limits.ephemeral_storage, "limits.ephemeral-storage");
         check_request_within_limit(storage_request.as_ref(), storage_limit.as_ref())?;
         if let Some(limit) = &cpu_limit {
             check_quantity_at_least(limit, "1m", "the sidecar")?;
@@ -270,24 +247,13 @@ fn resolve_memory(
 /// A quantity set explicitly in a policy or annotation, with its source for error messages.
 struct ConfiguredQuantity {
     quantity: Quantity,
-    source: QuantitySource,
-}
-
-enum QuantitySource {
-    Annotation(&'static str),
-    Policy { policy: String, field: &'static str },
+    /// The annotation or field that sets the quantity.
+    source: String,
 }
 
 impl fmt::Display for ConfiguredQuantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.source {
-            QuantitySource::Annotation(annotation) => {
-                write!(f, "annotation {annotation} ({})", self.quantity)
-            }
-            QuantitySource::Policy { policy, field } => {
-                write!(f, "spec.injection.resources.{field} of policy {policy} ({})", self.quantity)
-            }
-        }
+        write!(f, "{} ({})", self.source, self.quantity)
     }
 }
 

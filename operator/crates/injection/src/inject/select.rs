@@ -15,7 +15,7 @@ pub use super::combine::adds_only_mesh;
 use super::{
     combine::{CombinedPolicy, combine},
     combine_settings::PolicyConflict,
-    error::quote_truncated,
+    error::{InjectError, quote_truncated},
 };
 
 /// Maximum number of policies merged into a pod's main policy. Any beyond that are ignored, unless they have
@@ -29,25 +29,6 @@ const MAX_SEARCHED_POLICIES: usize = 12;
 /// spaces, so it cannot collide with a real annotation.
 const UNREADABLE_MARKER: &str = "unreadable by this release";
 
-/// The result of selecting a policy for a pod.
-#[derive(Debug, Clone, PartialEq)]
-pub enum PolicySelection {
-    Selected(Arc<SidecarPolicy>),
-    /// `sidecar.io/policy` names a policy that does not exist in the namespace.
-    Missing {
-        name: String,
-        existing_policy_names: Vec<String>,
-    },
-    /// This release cannot parse the selected policy, or one that would be merged into it.
-    Unreadable {
-        name: String,
-    },
-    /// No policy selects the pod. Lists each policy's name and why it does not match.
-    NoMatch {
-        reasons: Vec<(String, String)>,
-    },
-}
-
 /// Selects a pod's policy from those in `namespace` and the cluster-scoped ones. If the pod names a policy in
 /// its annotation, that policy is used regardless of its selector.
 pub fn choose_policy(
@@ -55,7 +36,7 @@ pub fn choose_policy(
     namespace: &str,
     labels: &BTreeMap<String, String>,
     annotations: &BTreeMap<String, String>,
-) -> PolicySelection {
+) -> Result<Arc<SidecarPolicy>, InjectError> {
     let readable = || readable_policies(policies, namespace);
     if let Some(name) = annotations.get(annotations::POLICY) {
         return match find_readable_policy(policies, namespace, name) {
@@ -63,7 +44,11 @@ pub fn choose_policy(
             None => {
                 let mut existing: Vec<String> = readable().map(|policy| policy.name_any()).collect();
                 existing.sort();
-                PolicySelection::Missing { name: name.clone(), existing_policy_names: existing }
+                Err(InjectError::MissingPolicy {
+                    namespace: namespace.to_owned(),
+                    name: name.clone(),
+                    existing,
+                })
             }
         };
     }
@@ -79,7 +64,7 @@ pub fn choose_policy(
         .filter_map(|policy| Some((policy.name_any(), mismatch_reason(&policy.spec.pod_selector, labels)?)))
         .collect();
     reasons.sort();
-    PolicySelection::NoMatch { reasons }
+    Err(InjectError::NoMatchingPolicy { namespace: namespace.to_owned(), reasons })
 }
 
 /// Returns the main policy among the `ranked` ones. One that has only a mesh does not hide the next.
@@ -95,12 +80,16 @@ fn choose_main_policy<'a>(ranked: &[&'a Arc<SidecarPolicy>]) -> Option<&'a Arc<S
 pub fn is_mesh_only(policy: &SidecarPolicy) -> bool {
     let spec = &policy.spec;
     spec.mesh.is_some()
-        && spec.listeners().next().is_none()
-        && spec.kv.is_none()
-        && spec.files.is_none()
-        && spec.aws_credentials.is_none()
+        && !has_features_besides_mesh(spec)
         && spec.injection == Injection::default()
         && !is_unreadable(policy)
+}
+
+pub(crate) fn has_features_besides_mesh(spec: &SidecarPolicySpec) -> bool {
+    spec.listeners().next().is_some()
+        || spec.kv.is_some()
+        || spec.files.is_some()
+        || spec.aws_credentials.is_some()
 }
 
 /// Returns `false` if `hidden` rules out the mesh, or if a higher priority makes `mesh` a deliberate exception from
@@ -139,22 +128,19 @@ pub(crate) fn selects_identically(one: &SidecarPolicy, other: &SidecarPolicy) ->
 /// injected.
 #[must_use]
 pub fn mark_unreadable(mut policy: SidecarPolicy) -> SidecarPolicy {
-    let annotations = policy.metadata.annotations.get_or_insert_default();
-    annotations.insert(UNREADABLE_MARKER.to_owned(), String::new());
+    policy.annotations_mut().insert(UNREADABLE_MARKER.to_owned(), String::new());
     policy
 }
 
 pub(crate) fn is_unreadable(policy: &SidecarPolicy) -> bool {
-    policy
-        .metadata
-        .annotations
-        .as_ref()
-        .is_some_and(|annotations| annotations.contains_key(UNREADABLE_MARKER))
+    policy.annotations().contains_key(UNREADABLE_MARKER)
 }
 
 /// Returns `true` if one of the policies listed in `name` exists, but this release cannot parse it.
 pub(super) fn has_unreadable_part(policies: &[Arc<SidecarPolicy>], namespace: &str, name: &str) -> bool {
-    visible_policies(policies, namespace)
+    policies
+        .iter()
+        .filter(|policy| is_visible(policy, namespace))
         .any(|policy| is_unreadable(policy) && names::is_part_of_combined_policy(&policy.name_any(), name))
 }
 
@@ -163,14 +149,7 @@ fn readable_policies<'a>(
     policies: &'a [Arc<SidecarPolicy>],
     namespace: &str,
 ) -> impl Iterator<Item = &'a Arc<SidecarPolicy>> {
-    visible_policies(policies, namespace).filter(|policy| !is_unreadable(policy))
-}
-
-fn visible_policies<'a>(
-    policies: &'a [Arc<SidecarPolicy>],
-    namespace: &str,
-) -> impl Iterator<Item = &'a Arc<SidecarPolicy>> {
-    policies.iter().filter(move |policy| is_visible(policy, namespace))
+    policies.iter().filter(move |policy| is_visible(policy, namespace) && !is_unreadable(policy))
 }
 
 /// Returns `true` if pods in `namespace` may use the policy. Nearly all policies that callers pass are visible,
@@ -205,18 +184,19 @@ fn merge_combining_policies(
     policies: &[Arc<SidecarPolicy>],
     namespace: &str,
     labels: &BTreeMap<String, String>,
-) -> PolicySelection {
+) -> Result<Arc<SidecarPolicy>, InjectError> {
     let combining = policies.iter().filter(|policy| is_addition(policy, namespace, labels));
     let mut needed = std::iter::once(main).chain(combining);
     if let Some(unreadable) = needed.find(|policy| is_unreadable(policy)) {
-        return PolicySelection::Unreadable { name: unreadable.name_any() };
+        return Err(InjectError::UnreadablePolicy { names: vec![unreadable.name_any()], otherwise: None });
     }
     let mut additions = matching_combining_policies(&main.name_any(), policies, namespace, labels);
     remove_excess_policies(&mut additions);
-    if additions.is_empty() {
-        return PolicySelection::Selected(Arc::clone(main));
-    }
-    PolicySelection::Selected(Arc::new(combine(main, &additions).policy))
+    Ok(with_additions(main, &additions))
+}
+
+fn with_additions(main: &Arc<SidecarPolicy>, additions: &[Arc<SidecarPolicy>]) -> Arc<SidecarPolicy> {
+    if additions.is_empty() { Arc::clone(main) } else { Arc::new(combine(main, additions).policy) }
 }
 
 /// Returns the policies that are added to `main` in this pod, in order of precedence.
@@ -234,19 +214,6 @@ fn matching_combining_policies(
         .collect();
     additions.sort_by_cached_key(|policy| precedence_key(policy));
     additions
-}
-
-/// Returns the names of the matching policies with `combine` set that are ignored because they exceed
-/// [`MAX_POLICIES_MERGED_INTO_MAIN`].
-fn excess_combining_policies(
-    policies: &[Arc<SidecarPolicy>],
-    selected: &str,
-    namespace: &str,
-    labels: &BTreeMap<String, String>,
-) -> Vec<String> {
-    let mut all =
-        matching_combining_policies(names::first_policy_name(selected), policies, namespace, labels);
-    remove_excess_policies(&mut all).iter().map(|policy| policy.name_any()).collect()
 }
 
 /// Removes and returns the policies beyond the limit. Those with a mesh stay, or adding a policy could take a
@@ -299,8 +266,9 @@ pub fn resolve_recorded_policy(
     namespace: &str,
     name: &str,
 ) -> Option<Arc<SidecarPolicy>> {
-    let (main, additions) = find_main_and_merged_policies(policies, namespace, name)?;
-    Some(if additions.is_empty() { main } else { Arc::new(combine(&main, &additions).policy) })
+    let find = |name: &str| find_readable_policy(policies, namespace, name).cloned();
+    let additions: Vec<_> = names::policy_names_after_first(name).map(find).collect::<Option<_>>()?;
+    Some(with_additions(&find(names::first_policy_name(name))?, &additions))
 }
 
 /// Describes the individual policies that were merged into one sidecar.
@@ -323,13 +291,9 @@ pub(crate) fn combine_existing_policies(
     let find = |name: &str| find_readable_policy(policies, namespace, name).cloned();
     let main_name = names::first_policy_name(name);
     let main = find(main_name);
-    let additions: Vec<_> =
-        names::policy_names_after_first(name).map(|addition| (addition, find(addition))).collect();
-    let all = std::iter::once((main_name, main.as_ref()))
-        .chain(additions.iter().map(|(name, policy)| (*name, policy.as_ref())));
-    let missing: Vec<String> =
-        all.filter(|(_, policy)| policy.is_none()).map(|(name, _)| name.to_owned()).collect();
-    let present: Vec<_> = additions.into_iter().filter_map(|(_, policy)| policy).collect();
+    let all = std::iter::once(main_name).chain(names::policy_names_after_first(name));
+    let missing = all.filter(|name| find(name).is_none()).map(str::to_owned).collect();
+    let present: Vec<_> = names::policy_names_after_first(name).filter_map(find).collect();
     if main.is_none() && present.is_empty() {
         return None;
     }
@@ -388,16 +352,6 @@ fn combined_config_map_prefix(policy: &str) -> Option<String> {
     sample.rsplit_once('-').map(|(prefix, _)| prefix.to_owned())
 }
 
-fn find_main_and_merged_policies(
-    policies: &[Arc<SidecarPolicy>],
-    namespace: &str,
-    name: &str,
-) -> Option<(Arc<SidecarPolicy>, Vec<Arc<SidecarPolicy>>)> {
-    let find = |name: &str| find_readable_policy(policies, namespace, name).cloned();
-    let additions = names::policy_names_after_first(name).map(find).collect::<Option<_>>()?;
-    Some((find(names::first_policy_name(name))?, additions))
-}
-
 /// Describes the policies and settings that select a pod, but that it does not get with `selected`.
 pub fn selection_warnings(
     policies: &[Arc<SidecarPolicy>],
@@ -425,7 +379,9 @@ pub fn selection_warnings(
     for PolicyConflict { policy, setting, reason, .. } in policy_conflicts(policies, namespace, &name) {
         warnings.push(format!("{setting} of policy {policy} is skipped: {reason}"));
     }
-    for name in excess_combining_policies(policies, &name, namespace, labels) {
+    let mut additions =
+        matching_combining_policies(names::first_policy_name(&name), policies, namespace, labels);
+    for name in remove_excess_policies(&mut additions).iter().map(|policy| policy.name_any()) {
         warnings.push(format!("policy {name} is ignored: the limit of eight combined policies is reached"));
     }
     warnings

@@ -70,21 +70,32 @@ pub(super) struct SidecarTemplate {
     pub(super) files_mount_path: Option<String>,
     /// Whether the sidecar serves AWS credentials to user containers.
     pub(super) serves_aws_credentials: bool,
-    /// The explicit `awsCredentials.region`, which is part of the template hash. An inferred region is left
-    /// out, so that an operator upgrade does not mark pods as outdated.
-    aws_region: Option<String>,
-    /// The region of the policy's `s3`, which gives variables to user containers.
-    s3_region: Option<String>,
-    /// Its `anySessionActsAsPod` and `injectRegionAndKeys`, if either is set.
-    s3_switches: Option<[bool; 2]>,
-    /// All hostnames that the policy routes through the sidecar, including any that a given pod skips.
-    captured_hostnames: Vec<String>,
-    /// The capture that the policy's mesh requests, even if a given pod cannot have it.
-    mesh_capture: Option<MeshCapture>,
+    effects: PodEffects,
     /// The added policy that provides the store. A pod needs a label to join its group.
     added_kv_group: Option<String>,
     /// The name of the store and the cache groups, unless it is that of the main policy.
     named_group: Option<String>,
+}
+
+/// What else the policy does to a pod. These fields are hashed, so their names and order must not change.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+struct PodEffects {
+    /// All hostnames that the policy routes through the sidecar, including any that a given pod skips.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    names: Vec<String>,
+    /// The explicit `awsCredentials.region`, which is part of the template hash. An inferred region is left
+    /// out, so that an operator upgrade does not mark pods as outdated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    aws_region: Option<String>,
+    /// The region of the policy's `s3`, which gives variables to user containers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    s3_region: Option<String>,
+    /// Its `anySessionActsAsPod` and `injectRegionAndKeys`, if either is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    s3_switches: Option<[bool; 2]>,
+    /// The capture that the policy's mesh requests, even if a given pod cannot have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mesh: Option<MeshCapture>,
 }
 
 /// Returns the template hash that the policy currently yields for a pod with these annotations, ignoring any
@@ -193,22 +204,13 @@ impl SidecarTemplate {
             // Running pods have recorded a hash that includes the hook only with the default image.
             container["lifecycle"] = post_start_hook();
         }
-        if placement == SidecarPlacement::Container
-            && injection.watch_own_pod
-            && let Some(variables) = container["env"].as_array_mut()
-        {
-            variables.push(field_ref_env("SIDECAR_END_WITH_POD", "metadata.name"));
+        if placement == SidecarPlacement::Container && injection.watch_own_pod {
+            add_env(&mut container, [field_ref_env("SIDECAR_END_WITH_POD", "metadata.name")]);
         }
-        if injection.local_metrics
-            && let Some(variables) = container["env"].as_array_mut()
-        {
-            variables.push(json!({"name": "SIDECAR_LOCAL_METRICS", "value": "true"}));
+        if injection.local_metrics {
+            add_env(&mut container, [json!({"name": "SIDECAR_LOCAL_METRICS", "value": "true"})]);
         }
-        if let Some(forward_proxy) = &injection.proxy
-            && let Some(variables) = container["env"].as_array_mut()
-        {
-            variables.extend(proxy::env_vars(forward_proxy));
-        }
+        add_env(&mut container, injection.proxy.iter().flat_map(proxy::env_vars));
         for VolumeMount { name, mount_path, read_only } in &injection.volume_mounts {
             add_mount(&mut container, name, mount_path, *read_only);
         }
@@ -217,17 +219,13 @@ impl SidecarTemplate {
         if aws_spec.is_some() {
             add_mount(&mut container, volumes::CREDENTIALS, volumes::CREDENTIALS_PATH, false);
             added.push((volumes::CREDENTIALS, credentials::credentials_volume()));
-            if let Some(variables) = container["env"].as_array_mut() {
-                variables.extend(credentials::env_vars());
-            }
+            add_env(&mut container, credentials::env_vars());
         }
         cache::check_directories(&policy.spec)?;
         if let Some(cache) = CacheVolume::for_policy(&policy.spec) {
             add_mount(&mut container, volumes::CACHE, volumes::CACHE_PATH, false);
             added.push((volumes::CACHE, cache.volume()));
-            if let Some(variables) = container["env"].as_array_mut() {
-                variables.push(cache.env_var());
-            }
+            add_env(&mut container, [cache.env_var()]);
         }
         if cache::store_volume_mib(&policy.spec).is_some() {
             add_mount(&mut container, volumes::STORE, volumes::STORE_PATH, false);
@@ -252,9 +250,6 @@ impl SidecarTemplate {
             }
         }
         let files_mount_path = policy.spec.files.as_ref().map(|files| files.mount_path.clone());
-        let names = captured::names::hostnames_for_template_hash(&policy.spec);
-        let aws_region = aws_spec.and_then(|aws_spec| aws_spec.settings.region.clone());
-        let serves_aws_credentials = aws_spec.is_some();
         let s3_switches =
             policy.spec.s3.as_ref().map(|s3| [s3.any_session_acts_as_pod, s3.inject_region_and_keys]);
         Ok(Self {
@@ -266,16 +261,17 @@ impl SidecarTemplate {
             user: SidecarUser::new(policy, platform.id_ranges),
             volumes: added,
             files_mount_path,
-            serves_aws_credentials,
-            aws_region,
-            s3_region: policy.spec.s3.as_ref().map(|s3| s3.region.clone()),
-            s3_switches: s3_switches.filter(|switches| switches.contains(&true)),
-            captured_hostnames: names,
+            serves_aws_credentials: aws_spec.is_some(),
+            effects: PodEffects {
+                names: captured::names::hostnames_for_template_hash(&policy.spec),
+                aws_region: aws_spec.and_then(|aws_spec| aws_spec.settings.region.clone()),
+                s3_region: policy.spec.s3.as_ref().map(|s3| s3.region.clone()),
+                s3_switches: s3_switches.filter(|switches| switches.contains(&true)),
+                mesh: mesh::desired_capture(&policy.spec).filter(|_| placement == SidecarPlacement::Native),
+            },
             added_kv_group: kv_group::added_store(policy).map(str::to_owned),
             named_group: Some(kv_group::main_group(policy))
                 .filter(|group| group != crds::names::first_policy_name(&policy.name_any())),
-            mesh_capture: mesh::desired_capture(&policy.spec)
-                .filter(|_| placement == SidecarPlacement::Native),
         })
     }
 
@@ -314,10 +310,8 @@ impl SidecarTemplate {
             container["lifecycle"] = post_start_hook();
         }
         memory.apply(&mut container["resources"]);
-        if let Some(variables) = container["env"].as_array_mut() {
-            variables.extend(captured.captured_ports_env_var());
-            variables.extend(mesh.env_vars());
-        }
+        add_env(&mut container, captured.captured_ports_env_var());
+        add_env(&mut container, mesh.env_vars());
         container["imagePullPolicy"] = json!(pull_policy);
         let gid = if captured.has_redirect_rules() { user.redirect_exempt_gid } else { user.gid };
         container["securityContext"]["runAsUser"] = user.uid.into();
@@ -333,16 +327,8 @@ impl SidecarTemplate {
             volumes: Vec<&'a Value>,
             #[serde(skip_serializing_if = "Option::is_none")]
             files_at: Option<&'a String>,
-            #[serde(skip_serializing_if = "<[String]>::is_empty")]
-            names: &'a [String],
-            #[serde(skip_serializing_if = "Option::is_none")]
-            aws_region: Option<&'a String>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            s3_region: Option<&'a String>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            s3_switches: Option<[bool; 2]>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            mesh: Option<MeshCapture>,
+            #[serde(flatten)]
+            effects: &'a PodEffects,
             #[serde(skip_serializing_if = "Option::is_none")]
             kv_group: Option<&'a String>,
             #[serde(skip_serializing_if = "Option::is_none")]
@@ -354,11 +340,7 @@ impl SidecarTemplate {
             native,
             volumes: self.volumes.iter().map(|(_, volume)| volume).collect(),
             files_at: self.files_mount_path.as_ref(),
-            names: &self.captured_hostnames,
-            aws_region: self.aws_region.as_ref(),
-            s3_region: self.s3_region.as_ref(),
-            s3_switches: self.s3_switches,
-            mesh: self.mesh_capture,
+            effects: &self.effects,
             kv_group: self.added_kv_group.as_ref(),
             named_group: self.named_group.as_ref(),
         };
@@ -399,7 +381,9 @@ fn override_timings(probe: &mut Value, timings: Option<&ProbeTimings>) {
 /// Returns the config, token and state volumes. `aws_audience` adds a token that is exchanged for AWS
 /// credentials.
 fn base_volumes(config_map: &str, aws_audience: Option<&str>) -> Vec<(&'static str, Value)> {
-    let mut tokens = vec![identity_token()];
+    // Every pod gets an identity token, so that running pods keep working if a policy edit starts requiring
+    // an identity.
+    let mut tokens = vec![service_account_token(identity::TOKEN_AUDIENCE, identity::TOKEN_FILE)];
     tokens.extend(aws_audience.map(|audience| service_account_token(audience, aws::TOKEN_FILE)));
     vec![
         (
@@ -427,12 +411,6 @@ fn token_volume(extra_sources: Vec<Value>) -> Value {
     json!({"name": volumes::TOKEN, "projected": {"defaultMode": 0o644, "sources": sources}})
 }
 
-/// Returns the projected identity token. Every pod gets one, so that running pods keep working if a policy
-/// edit starts requiring an identity.
-fn identity_token() -> Value {
-    service_account_token(identity::TOKEN_AUDIENCE, identity::TOKEN_FILE)
-}
-
 fn service_account_token(audience: &str, file: &str) -> Value {
     json!({"serviceAccountToken": {"audience": audience, "expirationSeconds": TOKEN_TTL_SECONDS, "path": file}})
 }
@@ -440,6 +418,12 @@ fn service_account_token(audience: &str, file: &str) -> Value {
 fn add_mount(container: &mut Value, volume: &str, path: &str, read_only: bool) {
     if let Some(mounts) = container["volumeMounts"].as_array_mut() {
         mounts.push(json!({"name": volume, "mountPath": path, "readOnly": read_only}));
+    }
+}
+
+fn add_env(container: &mut Value, added: impl IntoIterator<Item = Value>) {
+    if let Some(variables) = container["env"].as_array_mut() {
+        variables.extend(added);
     }
 }
 

@@ -86,7 +86,7 @@ impl Admission {
         match decision {
             InjectDecision::Inject { policy, patch, warnings, .. } => {
                 let policy = resolve_recorded_policy(policies, namespace, &policy);
-                match policy.zip(apply_patch(pod, &patch)) {
+                match policy.zip(inject::patch::try_apply(pod, &patch)) {
                     Some((policy, mut pod)) => Self::Injected(InjectedPod {
                         s3: S3Usage::new(&pod, &policy.spec),
                         policy,
@@ -109,12 +109,6 @@ impl Admission {
             _ => None,
         }
     }
-}
-
-fn apply_patch(mut pod: Value, patch: &[inject::PatchOperation]) -> Option<Value> {
-    let patch: json_patch::Patch = serde_json::to_value(patch).and_then(serde_json::from_value).ok()?;
-    json_patch::patch(&mut pod, &patch).ok()?;
-    Some(pod)
 }
 
 impl InjectedPod {

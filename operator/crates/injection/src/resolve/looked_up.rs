@@ -1,17 +1,12 @@
 //! Resolves one Service that a sidecar has looked up, as its directory would list it.
 
-use std::collections::BTreeSet;
-
 use crds::{
     config::{MeshPort, MeshService, Transport, WeightedSource},
     policy::SidecarPolicySpec,
 };
 
 use super::{PolicyResolver, routes::RouteResolutionState};
-use crate::{
-    index::{Index, ObjectKey, ServiceInfo, ServicePortInfo},
-    listeners::ListenerConverter,
-};
+use crate::index::{Index, ObjectKey, ServiceInfo, ServicePortInfo};
 
 /// Resolves a Service with a cluster IP for the sidecars of `policy`. `is_member` is whether it belongs in
 /// their directory.
@@ -29,17 +24,7 @@ pub fn resolve_looked_up_service(
         let uses_own_permissions =
             is_member || index.routes_in(&policy.namespace).any(|route| route.attaches_to(key, port));
         let namespace = if uses_own_permissions { &policy.namespace } else { &key.namespace };
-        let mut resolver = PolicyResolver {
-            converter: ListenerConverter::new(namespace, &policy.name),
-            spec: &spec,
-            namespace,
-            index,
-            domain,
-            captured_endpoints: Vec::new(),
-            problems: Vec::new(),
-            warnings: Vec::new(),
-            endpoint_slice_namespaces: BTreeSet::new(),
-        };
+        let mut resolver = PolicyResolver::new(namespace, &policy.name, &spec, index, domain);
         let mut resolved = resolver.resolve_mesh_port(key, service, port, &mut routes);
         if !is_member {
             mark_endpoints_optional(&mut resolved);

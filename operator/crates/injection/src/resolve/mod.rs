@@ -75,17 +75,7 @@ pub struct ResolveError {
 /// Resolves every listener of `policy`. `domain` is the cluster's DNS domain.
 pub fn resolve(key: &ObjectKey, policy: &SidecarPolicy, index: &Index, domain: &str) -> ResolvedPolicy {
     let spec = policy.spec.with_default_backends();
-    let mut resolver = PolicyResolver {
-        converter: ListenerConverter::new(&key.namespace, &key.name),
-        spec: &policy.spec,
-        namespace: &key.namespace,
-        index,
-        domain,
-        captured_endpoints: Vec::new(),
-        problems: Vec::new(),
-        warnings: Vec::new(),
-        endpoint_slice_namespaces: BTreeSet::new(),
-    };
+    let mut resolver = PolicyResolver::new(&key.namespace, &key.name, &policy.spec, index, domain);
     let mut routes = RouteResolutionState::new();
     let mut http: Vec<_> =
         spec.http.iter().filter_map(|listener| resolver.resolve_http(listener, &mut routes)).collect();
@@ -115,16 +105,8 @@ pub fn resolve(key: &ObjectKey, policy: &SidecarPolicy, index: &Index, domain: &
         files: policy.spec.files.as_ref().map(files::resolve_files),
         aws_credentials,
     };
-    let PolicyResolver { problems, warnings: notes, endpoint_slice_namespaces: slice_namespaces, .. } =
-        resolver;
-    ResolvedPolicy {
-        config,
-        problems,
-        warnings: notes,
-        endpoint_slice_namespaces: slice_namespaces,
-        routes: routes.into_reports(),
-        mesh,
-    }
+    let PolicyResolver { problems, warnings, endpoint_slice_namespaces, .. } = resolver;
+    ResolvedPolicy { config, problems, warnings, endpoint_slice_namespaces, routes: routes.reports, mesh }
 }
 
 /// A hostname, port and transport whose traffic is routed to a listener. Only one listener may claim each
@@ -153,6 +135,26 @@ struct PolicyResolver<'a> {
 }
 
 impl<'a> PolicyResolver<'a> {
+    fn new(
+        namespace: &'a str,
+        name: &'a str,
+        spec: &'a SidecarPolicySpec,
+        index: &'a Index,
+        domain: &'a str,
+    ) -> Self {
+        Self {
+            converter: ListenerConverter::new(namespace, name),
+            spec,
+            namespace,
+            index,
+            domain,
+            captured_endpoints: Vec::new(),
+            problems: Vec::new(),
+            warnings: Vec::new(),
+            endpoint_slice_namespaces: BTreeSet::new(),
+        }
+    }
+
     /// Resolves an HTTP listener. Returns `None` if the listener's Service or hostname cannot be routed
     /// through the sidecar.
     fn resolve_http(
@@ -178,7 +180,10 @@ impl<'a> PolicyResolver<'a> {
             site.settings.protocol.take_if(|protocol| *protocol == BackendProtocol::Http1);
         }
         self.remove_per_user_limits_if_unauthenticated(&mut listener);
-        self.apply_service_settings_to_http(spec, &mut listener);
+        let sets_balance = listener.settings.balance != BalanceAlgorithm::default();
+        for site in &mut listener.sites {
+            self.apply_service_settings(&spec.name, &spec.names, sets_balance, &mut site.backends);
+        }
         Some(listener)
     }
 
@@ -243,7 +248,10 @@ impl<'a> PolicyResolver<'a> {
             site.backends = self.resolve_backends(&site_spec.backends, &spec.view(0));
         }
         listener.backends = self.resolve_backends(&spec.backends, &spec.view(0));
-        self.apply_service_settings_to_udp(spec, &mut listener);
+        let sets_balance = overrides_session_affinity(listener.settings.balance);
+        for backends in listener.backend_sets_mut() {
+            self.apply_service_settings(&spec.name, &spec.names, sets_balance, backends);
+        }
         Some(listener)
     }
 
@@ -349,16 +357,11 @@ impl<'a> PolicyResolver<'a> {
         listener_port: u16,
         transport: Transport,
     ) -> Option<(config::CapturedName, u16)> {
-        let mut target_ports = Vec::new();
         let resolved = match names.captured_name(listener_port)? {
             CapturedName::Service(service) => {
-                let resolved = self.resolve_service_port(service, transport).or_else(|problem| {
+                self.resolve_service_port(service, transport).or_else(|problem| {
                     let held = uses_tls(self.spec, listener).then(|| self.possible_ports(service)).flatten();
                     held.inspect(|_| self.record_problem(problem.clone())).ok_or(problem)
-                });
-                resolved.map(|(name, port, targets)| {
-                    target_ports = targets;
-                    (name, port)
                 })
             }
             CapturedName::Hostname(name, _)
@@ -373,12 +376,12 @@ impl<'a> PolicyResolver<'a> {
                     ),
                 })
             }
-            CapturedName::Hostname(name, port) => Ok((name.to_owned(), port)),
+            CapturedName::Hostname(name, port) => Ok((name.to_owned(), port, Vec::new())),
         };
-        let key = resolved.map(|(name, port)| CapturedEndpoint { hostname: name, port, transport });
-        let result = key.and_then(|key| match self.captured_endpoints.contains(&key) {
-            false => Ok(key),
-            true => Err(ResolveError {
+        let (hostname, port, target_ports) = resolved.map_err(|problem| self.record_problem(problem)).ok()?;
+        let key = CapturedEndpoint { hostname, port, transport };
+        if self.captured_endpoints.contains(&key) {
+            self.record_problem(ResolveError {
                 reason: "CapturedTwice",
                 unresolved_object: format!("listener {listener}"),
                 message: format!(
@@ -386,18 +389,11 @@ impl<'a> PolicyResolver<'a> {
                      port {}: remove one of them",
                     key.hostname, key.port
                 ),
-            }),
-        });
-        match result {
-            Ok(key) => {
-                self.captured_endpoints.push(key.clone());
-                Some((config::CapturedName { captured: Some(key.hostname), target_ports }, key.port))
-            }
-            Err(problem) => {
-                self.record_problem(problem);
-                None
-            }
+            });
+            return None;
         }
+        self.captured_endpoints.push(key.clone());
+        Some((config::CapturedName { captured: Some(key.hostname), target_ports }, key.port))
     }
 
     /// Returns the Service's FQDN and the ports that an unresolved `reference` may mean. A listener with TLS holds them
@@ -478,7 +474,10 @@ impl<'a> PolicyResolver<'a> {
     ) -> Vec<BackendSource> {
         let transport = if listener.is_udp() { Transport::Udp } else { Transport::Tcp };
         match (&backend.service, &backend.addresses) {
-            (Some(service), _) => vec![self.resolve_service(service, transport)],
+            (Some(service), _) => {
+                let result = self.resolve_service(service, transport);
+                vec![result.unwrap_or_else(|problem| self.record_problem_and_make_placeholder(problem))]
+            }
             (None, Some(addresses)) => self.resolve_addresses(addresses, listener),
             (None, None) => backend.dns.clone().map(BackendSource::Dns).into_iter().collect(),
         }
@@ -511,24 +510,17 @@ impl<'a> PolicyResolver<'a> {
         sources
     }
 
-    fn resolve_service(&mut self, reference: &ServiceReference, transport: Transport) -> BackendSource {
-        let namespace = reference.namespace.as_deref().unwrap_or(self.namespace);
-        let result =
-            self.try_resolve_service(reference, &ObjectKey::new(namespace, &reference.name), transport);
-        result.unwrap_or_else(|problem| self.record_problem_and_make_placeholder(problem))
-    }
-
-    fn try_resolve_service(
+    fn resolve_service(
         &mut self,
         reference: &ServiceReference,
-        key: &ObjectKey,
         transport: Transport,
     ) -> Result<BackendSource, ResolveError> {
+        let key = &ObjectKey::new(reference.namespace.as_deref().unwrap_or(self.namespace), &reference.name);
         self.check_exported(key)?;
         // RBAC cannot limit access to the EndpointSlices of one Service. If a ReferenceGrant covers only this
         // Service, the pods therefore get no Role in its namespace.
         let readable_namespace =
-            is_exported_to(self.index, &key.namespace, self.namespace).then(|| key.namespace.clone());
+            self.index.allows_service_access(&key.namespace, self.namespace).then(|| key.namespace.clone());
         let Some(service) = self.index.services.get(key) else {
             // Grant EndpointSlice access even though the Service is missing, because it may be in the middle
             // of being recreated. Access depends only on the namespace's export annotation.
@@ -559,7 +551,7 @@ impl<'a> PolicyResolver<'a> {
             session_affinity_timeout: None,
             cluster_address: service.cluster_ips.first().map(|ip| (*ip, port.number).into()),
             headless_dns: self.headless_service_dns_backend(key, service, port),
-            endpoints_optional: !is_exported_to(self.index, &key.namespace, self.namespace),
+            endpoints_optional: !self.index.allows_service_access(&key.namespace, self.namespace),
         }
     }
 
@@ -653,13 +645,6 @@ impl<'a> PolicyResolver<'a> {
         }
     }
 
-    fn apply_service_settings_to_http(&mut self, spec: &HttpListenerSpec, listener: &mut HttpListener) {
-        let sets_balance = listener.settings.balance != BalanceAlgorithm::default();
-        for site in &mut listener.sites {
-            self.apply_service_settings(&spec.name, &spec.names, sets_balance, &mut site.backends);
-        }
-    }
-
     fn apply_service_settings_to_tcp(&mut self, spec: &TcpListenerSpec, listener: &mut TcpListener) {
         let sets_balance = overrides_session_affinity(listener.settings.balance);
         let health = &listener.health;
@@ -677,13 +662,6 @@ impl<'a> PolicyResolver<'a> {
                 let services = backends.iter_mut().filter_map(WeightedSource::service_mut);
                 services.for_each(|service| service.cluster_address = None);
             }
-        }
-    }
-
-    fn apply_service_settings_to_udp(&mut self, spec: &UdpListenerSpec, listener: &mut UdpListener) {
-        let sets_balance = overrides_session_affinity(listener.settings.balance);
-        for backends in listener.backend_sets_mut() {
-            self.apply_service_settings(&spec.name, &spec.names, sets_balance, backends);
         }
     }
 
@@ -754,11 +732,6 @@ fn service_not_found(key: &ObjectKey) -> ResolveError {
         unresolved_object: format!("Service {key}"),
         message: format!("Service {key} does not exist: create it, or correct its name in the policy"),
     }
-}
-
-/// Returns whether policies in `client_namespace` may use the Services in `service_namespace`.
-pub fn is_exported_to(index: &Index, service_namespace: &str, client_namespace: &str) -> bool {
-    index.allows_service_access(service_namespace, client_namespace)
 }
 
 fn find_service_port<'a>(

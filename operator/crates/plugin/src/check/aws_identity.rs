@@ -13,8 +13,11 @@ use operator_injection::{
 };
 use serde_json::{Value, json};
 
-use super::s3_settings::{containers, may_inherit_identity};
-use crate::manifests::documents::{Document, find_object};
+use super::s3_settings::may_inherit_identity;
+use crate::manifests::{
+    documents::{Document, find_object},
+    templates::containers,
+};
 
 /// EKS's webhook prefers the greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -100,61 +100,51 @@ impl Printable for CheckReport {
 /// Checks the cluster, or manifest files, using the caller's credentials. Returns `true` if no finding is an
 /// error.
 pub async fn check(args: &CheckArgs, flags: &ConnectionArgs, out: impl Write) -> Result<bool, CheckError> {
+    let connection = match connection::connect(flags) {
+        Err(error) if args.files.is_empty() || flags.selects_cluster() => {
+            return Err(ClusterError::from(error).into());
+        }
+        connection => connection,
+    };
+    // Without a usable cluster, check the files on their own.
+    let (client, namespace) = match &connection {
+        Ok(Connection { client, namespace }) => (Some(client), namespace.as_str()),
+        Err(_) => (None, flags.namespace().unwrap_or("default")),
+    };
     if args.network_policy {
-        return print_network_policies(args, flags, out).await.map(|()| true);
+        let files = policies::load_files(&args.files)?;
+        let suggestion = mesh::suggest_network_policies(client, namespace, &files).await?;
+        let suggestion = suggestion.ok_or_else(|| CheckError::NoMesh { namespace: namespace.to_owned() })?;
+        args.output.print(&suggestion, out).map_err(ClusterError::Write)?;
+        return Ok(true);
     }
     let context_flags = flags.context_flags();
     let mut problems = Vec::new();
     let files = FileCheck { files: &args.files, previous: &args.previous, allowed: &args.allow };
-    let (mut findings, workloads) = match connection::connect(flags) {
-        Ok(Connection { client, namespace }) if args.files.is_empty() => {
+    let (mut findings, workloads) = match client.filter(|_| args.files.is_empty()) {
+        Some(client) => {
             let only_namespace = flags.namespace().filter(|_| !args.all_namespaces);
-            let mut findings = check_cluster(&client, &namespace).await?;
+            let mut findings = check_cluster(client, namespace).await?;
             let (checked, found) =
-                running::check_running(&client, only_namespace, &namespace, &context_flags).await;
+                running::check_running(client, only_namespace, namespace, &context_flags).await;
             findings.extend(checked);
             problems = found;
             (findings, Vec::new())
         }
-        Ok(Connection { client, namespace }) => files.run(Some(&client), &namespace).await?,
-        Err(error) if args.files.is_empty() || flags.selects_cluster() => {
-            return Err(ClusterError::from(error).into());
-        }
-        // Without a usable cluster, check the files on their own.
-        Err(error) => {
-            let (mut findings, workloads) = files.run(None, flags.namespace().unwrap_or("default")).await?;
-            if !matches!(error, ConnectionError::NotConfigured) {
-                let text =
-                    format!("the files were checked without the cluster: {}", format_error_chain(&error));
-                findings.push(Finding::note(text));
-            }
-            (findings, workloads)
-        }
+        None => files.run(client, namespace).await?,
     };
+    if let Err(error) = &connection
+        && !matches!(error, ConnectionError::NotConfigured)
+    {
+        let text = format!("the files were checked without the cluster: {}", format_error_chain(error));
+        findings.push(Finding::note(text));
+    }
     findings.extend(problems.iter().map(Finding::from_problem));
     let passed = findings.iter().all(|finding| finding.severity != Severity::Error);
     args.output
         .print(&CheckReport { passed, findings, problems, workloads, context_flags }, out)
         .map_err(ClusterError::Write)?;
     Ok(passed)
-}
-
-async fn print_network_policies(
-    args: &CheckArgs,
-    flags: &ConnectionArgs,
-    out: impl Write,
-) -> Result<(), CheckError> {
-    let (client, namespace) = match connection::connect(flags) {
-        Ok(Connection { client, namespace }) => (Some(client), namespace),
-        Err(error) if args.files.is_empty() || flags.selects_cluster() => {
-            return Err(ClusterError::from(error).into());
-        }
-        Err(_) => (None, flags.namespace().unwrap_or("default").to_owned()),
-    };
-    let files = policies::load_files(&args.files)?;
-    let suggestion = mesh::suggest_network_policies(client.as_ref(), &namespace, &files).await?;
-    let suggestion = suggestion.ok_or(CheckError::NoMesh { namespace })?;
-    Ok(args.output.print(&suggestion, out).map_err(ClusterError::Write)?)
 }
 
 /// Checks the prerequisites and the operator.
@@ -175,13 +165,10 @@ async fn check_version(client: &Client) -> Result<Finding, kube::Error> {
     let digits: String = version.minor.chars().take_while(char::is_ascii_digit).collect();
     let is_supported =
         version.major != "1" || digits.parse().is_ok_and(|minor: u32| minor >= MIN_MINOR_VERSION);
+    let text = format!("Kubernetes {}", version.git_version);
     Ok(match is_supported {
-        true => Finding::ok(format!("Kubernetes {}", version.git_version)),
-        false => {
-            let text =
-                format!("Kubernetes {}: 1.{MIN_MINOR_VERSION} or newer is required", version.git_version);
-            Finding::error(text)
-        }
+        true => Finding::ok(text),
+        false => Finding::error(format!("{text}: 1.{MIN_MINOR_VERSION} or newer is required")),
     })
 }
 
@@ -228,11 +215,8 @@ async fn check_operator(client: &Client, namespace: &str) -> Vec<Finding> {
     let (operator_configurations, other_configurations): (Vec<_>, Vec<_>) =
         configurations.into_iter().partition(is_ours);
     let mut findings = Vec::new();
-    let mutating = other_configurations
-        .iter()
-        .map(ResourceExt::name_any)
-        .filter(|name| OTHER_INJECTORS.iter().any(|other| name.contains(other)));
-    let mutating: Vec<String> = mutating.collect();
+    let mut mutating: Vec<String> = other_configurations.iter().map(ResourceExt::name_any).collect();
+    mutating.retain(|name| OTHER_INJECTORS.iter().any(|other| name.contains(other)));
     if !mutating.is_empty() {
         let text = format!("other webhooks also mutate pods: {}", mutating.join(", "));
         findings.push(Finding::note(text));
@@ -262,10 +246,7 @@ async fn check_operator(client: &Client, namespace: &str) -> Vec<Finding> {
         Ok(bindings) if bindings.items.iter().any(binds_our_policy) => {
             Finding::ok("a ValidatingAdmissionPolicy enforces sidecar injection")
         }
-        Ok(_) => {
-            let text = "sidecar injection is not enforced: admissionPolicy.enabled is off";
-            Finding::note(text)
-        }
+        Ok(_) => Finding::note("sidecar injection is not enforced: admissionPolicy.enabled is off"),
     });
     findings
 }

@@ -92,12 +92,8 @@ impl FileCheck<'_> {
             inputs.workloads.into_iter().zip(forecast.workloads).map(WorkloadReport::new).collect();
         reports.retain(|report| !report.findings.is_empty());
         findings.extend(self.describe_workloads(&reports));
-        for note in files.documents.iter().flat_map(|document| misplaced_inject_findings(&document.value)) {
-            findings.push(Finding::new(
-                if note.is_error { Severity::Error } else { Severity::Note },
-                note.message,
-            ));
-        }
+        findings
+            .extend(files.documents.iter().flat_map(|document| misplaced_inject_findings(&document.value)));
         findings.extend(hint);
         if findings.is_empty() {
             let text = "these files contain no policies and no opted-in pods";

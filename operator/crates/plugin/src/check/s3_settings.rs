@@ -9,7 +9,10 @@ use operator_injection::{
 };
 use serde_json::Value;
 
-use crate::manifests::documents::{Document, find_object};
+use crate::manifests::{
+    documents::{Document, find_object},
+    templates::containers,
+};
 
 /// A container that calls the listener, with those of its variables that the manifests show.
 struct Client<'a> {
@@ -61,10 +64,6 @@ fn clients<'a>(
     let all = containers(&workload.template)
         .map(|container| Client::new(container, &workload.namespace, manifests));
     all.filter(|client| usage.clients.iter().any(|name| name == client.name))
-}
-
-pub(super) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    ["initContainers", "containers"].into_iter().filter_map(|list| pod["spec"][list].as_array()).flatten()
 }
 
 impl<'a> Client<'a> {

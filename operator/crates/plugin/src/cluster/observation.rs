@@ -153,10 +153,7 @@ impl Observation {
                 (index, status, problems)
             });
         }
-        let query_mesh = |pod: &SurveyedPod| {
-            let sidecar = PodProxy::new(client, pod.namespace(), &pod.name);
-            async move { sidecar.query_mesh().await }
-        };
+        let query_mesh = |pod: &SurveyedPod| PodProxy::new(client, pod.namespace(), &pod.name).query_mesh();
         let statuses = stream::iter(queries).buffer_unordered(MAX_CONCURRENT_QUERIES).collect::<Vec<_>>();
         let (statuses, ()) =
             futures::join!(statuses, self.survey.query_sidecars(is_selected, time_limit, query_mesh));

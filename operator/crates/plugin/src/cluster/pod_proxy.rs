@@ -78,7 +78,7 @@ impl PodProxy {
     }
 
     /// Returns the sidecar's traffic, `None` if it is not in a mesh, or a short reason why that is unknown.
-    pub(crate) async fn query_mesh(&self) -> Result<Option<MeshReport>, String> {
+    pub(crate) async fn query_mesh(self) -> Result<Option<MeshReport>, String> {
         let body = self.get(MESH_PATH).await.map_err(|error| match error.is::<ProxyForbidden>() {
             true => format!("{error}, or the policy sets injection.localMetrics"),
             false => error.to_string(),

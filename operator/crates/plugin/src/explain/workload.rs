@@ -72,7 +72,7 @@ pub(super) async fn explain_workload(
         None => None,
     };
     let notes = templates::find_misplaced_inject_keys(&object, &template_paths);
-    let mut notes: Vec<String> = notes.into_iter().map(|note| note.message).collect();
+    let mut notes: Vec<String> = notes.into_iter().map(|note| note.text).collect();
     let mut pods = Vec::new();
     let add_pod = |pod: PartialObjectMeta<Pod>| {
         let policy = pod.annotations().get(INJECTED_POLICY).cloned();

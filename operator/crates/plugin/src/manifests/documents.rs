@@ -180,10 +180,8 @@ fn parse_json_stream(text: &str) -> Option<Vec<(String, Value)>> {
 
 /// Returns an object's kind and name, for use in messages.
 pub(crate) fn display_name(value: &Value) -> String {
-    let text = |value: Option<&Value>| value.and_then(Value::as_str).map(str::to_owned);
-    let kind = text(value.get("kind")).unwrap_or_else(|| "document".to_owned());
-    let metadata = |key: &str| text(value.get("metadata").and_then(|metadata| metadata.get(key)));
-    match metadata("name").or_else(|| metadata("generateName")) {
+    let kind = value["kind"].as_str().unwrap_or("document");
+    match value["metadata"]["name"].as_str().or(value["metadata"]["generateName"].as_str()) {
         Some(name) => format!("{kind} {name}"),
         None => format!("{kind} without a name"),
     }

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::labels;
+use crate::finding::Finding;
 
 /// Returns JSON pointers to the pods and pod templates in an object.
 pub(crate) fn find_pods(object: &Value) -> Vec<String> {
@@ -33,22 +34,17 @@ pub(crate) fn volume_claim_names(object: &Value) -> Vec<&str> {
     claims.into_iter().flatten().filter_map(|claim| claim.pointer("/metadata/name")?.as_str()).collect()
 }
 
-/// A note about `sidecar.io/inject` being set somewhere other than a pod's annotations.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct MisplacedInjectKeyFinding {
-    pub(crate) message: String,
-    /// `true` if `sidecar.io/inject` has no effect where it was set. The finding is then reported as an
-    /// error.
-    pub(crate) is_error: bool,
+pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    ["initContainers", "containers"].into_iter().filter_map(|list| pod["spec"][list].as_array()).flatten()
 }
 
 /// Returns a note for each use of `sidecar.io/inject` in `object` outside the annotations of its `pods`, and
 /// for each misspelling of it on those pods.
-pub(crate) fn find_misplaced_inject_keys(object: &Value, pods: &[String]) -> Vec<MisplacedInjectKeyFinding> {
+pub(crate) fn find_misplaced_inject_keys(object: &Value, pods: &[String]) -> Vec<Finding> {
     if object.get("kind").and_then(Value::as_str) == Some("Namespace") {
         let metadata = object.get("metadata").and_then(|metadata| ObjectMeta::deserialize(metadata).ok());
         let messages = labels::ineffective_labels(&metadata.unwrap_or_default()).into_iter();
-        return messages.map(|text| MisplacedInjectKeyFinding { message: text, is_error: true }).collect();
+        return messages.map(Finding::error).collect();
     }
     let mut locations = Vec::new();
     visit_json_values(object, "", &mut |path, value| {
@@ -65,12 +61,12 @@ pub(crate) fn find_misplaced_inject_keys(object: &Value, pods: &[String]) -> Vec
         let metadata =
             object.pointer(&format!("{pod}/metadata")).and_then(|value| ObjectMeta::deserialize(value).ok());
         let messages = opt_in::misspelled_keys(&metadata.unwrap_or_default()).into_iter();
-        findings.extend(messages.map(|message| MisplacedInjectKeyFinding { message, is_error: true }));
+        findings.extend(messages.map(Finding::error));
     }
     findings
 }
 
-fn describe_misplaced_inject(location: &str, pods: &[String]) -> MisplacedInjectKeyFinding {
+fn describe_misplaced_inject(location: &str, pods: &[String]) -> Finding {
     let field = to_field_path(location);
     let is_for_pods =
         pods.is_empty() && location.ends_with("/annotations") && location != "/metadata/annotations";
@@ -91,7 +87,7 @@ fn describe_misplaced_inject(location: &str, pods: &[String]) -> MisplacedInject
             format!("{INJECT} has no effect in {field}: set it as an annotation on a pod or pod template")
         }
     };
-    MisplacedInjectKeyFinding { message: text, is_error: !is_for_pods }
+    if is_for_pods { Finding::note(text) } else { Finding::error(text) }
 }
 
 /// Converts a JSON pointer to a field path, such as `spec.template` or `spec.replicatedJobs[0]`.

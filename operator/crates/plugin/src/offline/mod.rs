@@ -29,11 +29,12 @@ use serde_json::Value;
 use self::edit::apply_edits;
 use super::{
     AutoMode, ManifestArgs, OfflineArgs,
+    finding::Finding,
     manifests::{
         documents::{self, Document, DocumentError, object_pointers},
         labels,
         policies::{self, LoadedPolicyFiles, PolicyError},
-        templates::{self, MisplacedInjectKeyFinding},
+        templates,
     },
     output::{OutputArgs, Printable},
     prediction::{limits, services::ServiceLookup},
@@ -103,9 +104,9 @@ pub fn inject(args: &OfflineArgs, out: impl Write, mut notes: impl Write) -> Res
             }
             edits.extend(pod.edits);
         }
-        misplaced_inject_findings(&document.value)
-            .iter()
-            .try_for_each(|remark| writeln!(notes, "{}", remark.message))?;
+        for remark in misplaced_inject_findings(&document.value) {
+            writeln!(notes, "{}", remark.text)?;
+        }
         patch_document(document, edits)?;
     }
     if !denied.is_empty() {
@@ -185,7 +186,7 @@ pub fn explain(args: &OfflineArgs, output: OutputArgs, out: impl Write) -> Resul
         }
         explanation
             .notes
-            .extend(misplaced_inject_findings(&document.value).into_iter().map(|note| note.message));
+            .extend(misplaced_inject_findings(&document.value).into_iter().map(|note| note.text));
     }
     Ok(output.print(&explanation, out)?)
 }
@@ -348,16 +349,13 @@ fn has_hosts_file_mesh(pod: &Value) -> bool {
 }
 
 /// Returns a note for each inject annotation or label that is set somewhere other than a pod's annotations.
-pub(super) fn misplaced_inject_findings(document: &Value) -> Vec<MisplacedInjectKeyFinding> {
+pub(super) fn misplaced_inject_findings(document: &Value) -> Vec<Finding> {
     let mut notes = Vec::new();
     for path in object_pointers(document) {
         let object = document.pointer(&path).unwrap_or(&Value::Null);
         let object_notes = templates::find_misplaced_inject_keys(object, &templates::find_pods(object));
-        let with_name = |note: MisplacedInjectKeyFinding| MisplacedInjectKeyFinding {
-            message: format!("{}: {}", documents::display_name(object), note.message),
-            ..note
-        };
-        notes.extend(object_notes.into_iter().map(with_name));
+        let prefix = format!("{}: ", documents::display_name(object));
+        notes.extend(object_notes.iter().map(|note| note.prefixed(&prefix)));
     }
     notes
 }

@@ -59,11 +59,9 @@ impl ServiceLookup {
     /// Adds the Services in `documents`. `namespace` is the default for documents without one.
     pub(crate) fn add_from_manifests(&mut self, documents: &[Document], namespace: &str) {
         let service = |object: &Value| {
-            let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str);
-            let kind = text("/kind")?;
-            let name = text("/metadata/name")?;
-            let parsed = (kind == "Service").then(|| serde_json::from_value(object.clone()).ok())??;
-            let namespace = text("/metadata/namespace").unwrap_or(namespace);
+            let name = object["metadata"]["name"].as_str().filter(|_| object["kind"] == "Service")?;
+            let parsed = serde_json::from_value(object.clone()).ok()?;
+            let namespace = object["metadata"]["namespace"].as_str().unwrap_or(namespace);
             Some((ObjectKey::new(namespace, name), Arc::new(ServiceInfo::parse(parsed)?)))
         };
         self.manifests.extend(all_objects(documents).filter_map(service));

@@ -6,6 +6,7 @@ use regex::{Captures, regex};
 use serde_json::Value;
 
 use super::workload::{StringMap, Workload, items, text};
+use crate::manifests::templates::containers;
 
 /// Stands for a value that is secret, or known only in a running pod.
 pub(super) const UNKNOWN: &str = "$";
@@ -36,7 +37,7 @@ pub(super) struct Environment {
 impl Environment {
     pub(super) fn new(workload: &Workload, config_maps: &ConfigMaps) -> Self {
         let mut environment = Self::default();
-        for container in workload.containers() {
+        for container in containers(&workload.pod) {
             let variables = environment.read_variables(container, workload.namespace(), config_maps);
             let words = items(&container["command"]).chain(items(&container["args"]));
             let command_line = Setting {

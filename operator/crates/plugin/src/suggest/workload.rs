@@ -62,10 +62,6 @@ impl Workload {
     pub(super) fn namespace(&self) -> &str {
         self.declared_namespace.as_deref().unwrap_or("default")
     }
-
-    pub(super) fn containers(&self) -> impl Iterator<Item = &Value> {
-        items(&self.pod["spec"]["initContainers"]).chain(items(&self.pod["spec"]["containers"]))
-    }
 }
 
 /// Returns the entries of an object that are strings.

@@ -20,6 +20,7 @@ use kube::api::ListParams;
 use operator_diagnosis::{
     diagnosis::Problem,
     errors::format_error,
+    listing::describe_scope,
     traffic::{MeshEdge, MeshSurvey, Peer, SurveyedPod, merge_edges},
 };
 
@@ -162,8 +163,7 @@ impl TrafficView {
     ) -> Result<Self, TrafficError> {
         let Connection { client, namespace } = connection;
         let home = (!args.all_namespaces).then(|| namespace.clone());
-        let place =
-            home.as_ref().map_or_else(|| "all namespaces".to_owned(), |name| format!("namespace {name}"));
+        let place = describe_scope(home.as_deref());
         let failed_to_list = |kind, error| ClusterError::api(format!("list {kind} in {place}"), error);
         let listed = Observation::list(client, home.as_deref(), &ListParams::default()).await;
         let mut observation = listed.map_err(|error| failed_to_list("pods", error))?;

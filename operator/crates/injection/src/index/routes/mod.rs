@@ -157,11 +157,6 @@ impl RouteInfo {
         backends.filter_map(|backend| backend.service_key(&self.id.key.namespace))
     }
 
-    /// Returns `true` if any backend or mirror target is a Service that satisfies `predicate`.
-    pub(super) fn has_backend(&self, predicate: impl Fn(&ObjectKey) -> bool) -> bool {
-        self.backend_services().any(|service| predicate(&service))
-    }
-
     /// Returns `true` if the two routes are equal apart from their status.
     pub(super) fn has_same_spec(&self, other: &Self) -> bool {
         (self.created_at, &self.parents, &self.rules) == (other.created_at, &other.parents, &other.rules)

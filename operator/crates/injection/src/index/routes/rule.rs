@@ -3,6 +3,8 @@
 //! Unsupported features are never silently skipped: a rule that uses one forwards no requests, and the
 //! route's status reports it.
 
+use std::collections::HashSet;
+
 use crds::config::{
     FieldMatch, FieldMatchType, HttpRoute, PathMatch, PathMatchType, RouteFilter, RouteMatch,
 };
@@ -190,13 +192,8 @@ fn parse_grpc_match(value: &Value) -> Result<RouteMatch, String> {
 
 /// Keeps only the first match for each header name, ignoring case.
 fn dedup_header_matches(headers: &mut Vec<FieldMatch>) {
-    let mut names: Vec<String> = Vec::new();
-    headers.retain(|header| {
-        let name = header.name.to_ascii_lowercase();
-        let is_new = !names.contains(&name);
-        names.push(name);
-        is_new
-    });
+    let mut names = HashSet::new();
+    headers.retain(|header| names.insert(header.name.to_ascii_lowercase()));
 }
 
 /// Replaces empty rewrite and redirect paths with `/`, which is what they mean in Gateway API.

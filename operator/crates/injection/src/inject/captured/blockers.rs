@@ -5,9 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use crds::{
     config::Transport,
-    names::{
-        ADMIN_PORT, KV_PEERS_PORT, MESH_REDIRECT_PORT, MESH_TUNNEL_PORT, SIDECAR_CONTAINER, annotations,
-    },
+    names::{ADMIN_PORT, KV_PEERS_PORT, MESH_REDIRECT_PORT, MESH_TUNNEL_PORT, annotations},
     policy::SidecarPolicySpec,
 };
 use serde_json::Value;
@@ -116,6 +114,11 @@ impl<'a> PodCaptureConstraints<'a> {
     /// Returns the reason, if any, why the hosts file cannot route this hostname through the sidecar.
     pub(super) fn skip_reason_for_hosts_file(&self, host: &CapturedHost<'_>) -> Option<BypassedHostname> {
         let skipped = |reason, why: String| BypassedHostname { name: host.short_name.clone(), reason, why };
+        let skipped_for_port = |port: &u16, reason, why| BypassedHostname {
+            name: format!("{}:{port}", host.short_name),
+            reason,
+            why,
+        };
         if self.own_service(host).is_some_and(|service| service.headless) {
             let why = "the pod is a member of this headless Service, which is used for peer discovery";
             return Some(skipped(SkipReason::OwnService, why.to_owned()));
@@ -138,18 +141,12 @@ impl<'a> PodCaptureConstraints<'a> {
                 .find(|(used, used_transport, _)| (used, used_transport) == (port, transport))
         };
         if let Some((port, _, why)) = host.ports.iter().find_map(find_conflict) {
-            return Some(BypassedHostname {
-                name: format!("{}:{port}", host.short_name),
-                ..skipped(SkipReason::PortInUse, why.clone())
-            });
+            return Some(skipped_for_port(port, SkipReason::PortInUse, why.clone()));
         }
         let lowest = self.unprivileged_port_start.unwrap_or_default();
         let (port, _) = host.ports.iter().find(|(port, _)| self.is_privileged_port(*port))?;
         let why = format!("the pod sets {UNPRIVILEGED_PORT_SYSCTL} to {lowest}");
-        Some(BypassedHostname {
-            name: format!("{}:{port}", host.short_name),
-            ..skipped(SkipReason::PrivilegedPort, why)
-        })
+        Some(skipped_for_port(port, SkipReason::PrivilegedPort, why))
     }
 }
 
@@ -185,9 +182,8 @@ fn sidecar_ports(spec: &SidecarPolicySpec) -> Vec<(u16, Transport, String)> {
 
 /// Returns the numeric ports of the containers' probes. Named ports are already covered by `containerPort`.
 fn probe_ports(pod: &PodView<'_>) -> Vec<(u16, Transport, String)> {
-    let containers = pod.init_containers().iter().chain(pod.containers());
     let mut probed = Vec::new();
-    for other in containers.filter(|container| name(container) != SIDECAR_CONTAINER) {
+    for other in pod.containers_besides_sidecar() {
         for probe in
             ["startupProbe", "readinessProbe", "livenessProbe"].iter().filter_map(|probe| other.get(probe))
         {

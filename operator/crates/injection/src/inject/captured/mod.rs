@@ -41,7 +41,7 @@ use self::{
         unprivileged_port_start,
     },
     names::CapturedHost,
-    redirect::{PodRules, RedirectPortAllocator, RuleInstaller, redirect_fallback_warning},
+    redirect::{RedirectPortAllocator, RuleInstaller, redirect_fallback_warning},
 };
 use super::{
     InjectError, InjectRequest, InjectSettings,
@@ -306,10 +306,6 @@ impl HostCapturePlan {
         !self.redirect_rules.is_empty() || self.mesh.capture.is_some_and(MeshCapture::redirects)
     }
 
-    fn rules(&self) -> PodRules<'_> {
-        PodRules { installer: self.installer, redirections: &self.redirect_rules, mesh: &self.mesh }
-    }
-
     fn format_captured_ports(&self) -> String {
         CapturedPort::format_list(&self.ports)
     }
@@ -338,7 +334,7 @@ impl HostCapturePlan {
     /// Returns the patch that inserts the redirect init container before the sidecar. The sidecar must
     /// already be the first init container.
     pub(super) fn redirect_container_patch(&self, sidecar: &Value) -> Option<PatchOperation> {
-        self.has_redirect_rules().then(|| add("/spec/initContainers/0", self.rules().init_container(sidecar)))
+        self.has_redirect_rules().then(|| add("/spec/initContainers/0", self.redirect_container(sidecar)))
     }
 
     /// Updates the host aliases and redirect rules of an already injected pod, for example after another
@@ -362,7 +358,7 @@ impl HostCapturePlan {
         if let Some((index, container)) =
             init_containers.find(|(_, container)| is_redirect_container(container))
         {
-            let arguments = self.rules().updated_args(container);
+            let arguments = self.updated_redirect_args(container);
             let has_changed = container.get("args") != Some(&arguments);
             patch.extend(has_changed.then(|| add(&format!("/spec/initContainers/{index}/args"), arguments)));
         }

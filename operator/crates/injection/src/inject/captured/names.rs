@@ -54,31 +54,13 @@ pub struct CapturedHost<'a> {
     pub(super) has_sctp: bool,
 }
 
-/// A hostname whose traffic is routed through the sidecar, which adds TLS to it.
-pub struct TlsOriginatedHost {
-    /// The short form that clients use, such as `backend` or `backend.data`.
-    pub short_name: String,
-    /// The full hostname. For a Service, this is its FQDN.
-    pub full_name: String,
-    /// The namespace and name of the Service, or `None` for a plain hostname.
-    pub service: Option<(String, String)>,
-}
-
 /// Returns the hostnames for which the sidecar adds TLS. Pods must not connect to them directly.
-pub fn tls_originated_hosts(
-    spec: &SidecarPolicySpec,
-    namespace: &str,
+pub fn tls_originated_hosts<'a>(
+    spec: &'a SidecarPolicySpec,
+    namespace: &'a str,
     domain: &str,
-) -> Vec<TlsOriginatedHost> {
-    let names = captured_hosts(spec, namespace, &NoServices, domain).into_iter().filter(|name| name.uses_tls);
-    let convert = |name: CapturedHost<'_>| TlsOriginatedHost {
-        short_name: name.short_name,
-        full_name: name.aliases.into_iter().next().unwrap_or_default(),
-        service: name
-            .service
-            .map(|(name, service_namespace)| (service_namespace.to_owned(), name.to_owned())),
-    };
-    names.map(convert).collect()
+) -> Vec<CapturedHost<'a>> {
+    captured_hosts(spec, namespace, &NoServices, domain).into_iter().filter(|name| name.uses_tls).collect()
 }
 
 /// Returns `true` if the listener of this name adds TLS to the calls that it receives.
@@ -357,14 +339,18 @@ impl<'a> CapturedHost<'a> {
 
     /// Returns the addresses on which the sidecar listens for this host when the hosts file is used.
     pub(super) fn captured_ports(&self) -> impl Iterator<Item = CapturedPort> {
-        let name = self.aliases.first().cloned().unwrap_or_default();
         let port = move |(port, transport): &(u16, Transport)| CapturedPort {
             listen_addr: (self.loopback_address, *port).into(),
             port: *port,
             transport: *transport,
-            name: name.clone(),
+            name: self.full_name().to_owned(),
         };
         self.ports.iter().map(port)
+    }
+
+    /// Returns the name under which a pod's annotation lists the captured ports.
+    pub fn full_name(&self) -> &str {
+        self.aliases.first().map_or("", String::as_str)
     }
 }
 

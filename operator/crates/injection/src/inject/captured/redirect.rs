@@ -19,10 +19,9 @@ use crds::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{ServiceInfoSource, blockers::PodCaptureConstraints, names::CapturedHost};
+use super::{HostCapturePlan, ServiceInfoSource, blockers::PodCaptureConstraints, names::CapturedHost};
 use crate::inject::{
     InjectSettings,
-    mesh::PodMesh,
     patch::field_ref_env,
     pod::{PodView, REDIRECT_COMMAND, is_redirect_container, name},
 };
@@ -165,23 +164,16 @@ impl RedirectPortAllocator {
     }
 }
 
-/// The rules that a pod needs, and who installs them.
-pub(super) struct PodRules<'a> {
-    pub(super) installer: RuleInstaller,
-    pub(super) redirections: &'a [RedirectRule],
-    pub(super) mesh: &'a PodMesh,
-}
-
-impl PodRules<'_> {
+impl HostCapturePlan {
     /// Builds the init container that installs or awaits the rules. It uses the sidecar's image and resources,
     /// so it does not increase the pod's resource requests.
-    pub(super) fn init_container(&self, sidecar: &Value) -> Value {
+    pub(super) fn redirect_container(&self, sidecar: &Value) -> Value {
         let exempt_gid = sidecar["securityContext"]["runAsGroup"].to_string();
         let mut container = json!({
             "name": REDIRECT_CONTAINER,
             "image": sidecar["image"],
             "imagePullPolicy": sidecar["imagePullPolicy"],
-            "args": self.args(exempt_gid),
+            "args": self.redirect_args(exempt_gid),
             "resources": sidecar["resources"],
             // Kubernetes grants added capabilities only to root.
             "securityContext": {
@@ -209,12 +201,12 @@ impl PodRules<'_> {
 
     /// Returns the arguments of an existing init container with new rules. The exempt group stays the same,
     /// because the sidecar's group does.
-    pub(super) fn updated_args(&self, container: &Value) -> Value {
+    pub(super) fn updated_redirect_args(&self, container: &Value) -> Value {
         let exempt_gid = flag_values(container, EXEMPT_GROUP_FLAG).next();
-        self.args(exempt_gid.map_or_else(|| REDIRECT_EXEMPT_GID.to_string(), str::to_owned))
+        self.redirect_args(exempt_gid.map_or_else(|| REDIRECT_EXEMPT_GID.to_string(), str::to_owned))
     }
 
-    fn args(&self, exempt_gid: String) -> Value {
+    fn redirect_args(&self, exempt_gid: String) -> Value {
         let command = [REDIRECT_COMMAND.to_owned(), EXEMPT_GROUP_FLAG.to_owned(), exempt_gid];
         let mut args = Vec::from(command);
         if self.installer == RuleInstaller::NodeAgent {
@@ -226,7 +218,7 @@ impl PodRules<'_> {
         args.extend(repeat_flag("--network", &self.mesh.networks));
         args.extend(repeat_flag("--skip-port", &self.mesh.skip_ports));
         args.extend(repeat_flag("--skip-network", &self.mesh.skip_networks));
-        args.extend(self.redirections.iter().map(RedirectRule::to_string));
+        args.extend(self.redirect_rules.iter().map(RedirectRule::to_string));
         args.into()
     }
 }

@@ -17,10 +17,7 @@ use crds::{
 use kube::ResourceExt;
 use validation::{Problem, find_ineffective_settings};
 
-use crate::inject::{
-    select::{PolicySelection, choose_policy},
-    services::ServiceInfo,
-};
+use crate::inject::{select::choose_policy, services::ServiceInfo};
 
 /// The known state of one namespace in which a policy applies.
 #[derive(Debug, Default)]
@@ -102,12 +99,9 @@ fn any_combination(
     let selected = policy.spec.pod_selector.match_labels.clone().unwrap_or_default();
     let labels = namespace.workloads.iter().map(|workload| &workload.labels);
     labels.chain(namespace.workloads.is_empty().then_some(&selected)).any(|labels| {
-        match choose_policy(&policies, &namespace.name, labels, &BTreeMap::new()) {
-            PolicySelection::Selected(combined) => {
-                names::is_part_of_combined_policy(&name, &combined.name_any()) && condition(&combined)
-            }
-            _ => false,
-        }
+        choose_policy(&policies, &namespace.name, labels, &BTreeMap::new()).is_ok_and(|combined| {
+            names::is_part_of_combined_policy(&name, &combined.name_any()) && condition(&combined)
+        })
     })
 }
 

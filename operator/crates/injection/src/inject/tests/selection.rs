@@ -6,7 +6,7 @@ use crds::policy::SidecarPolicy;
 use serde_json::{Value, json};
 
 use super::{
-    super::select::{PolicySelection, choose_policy},
+    super::{InjectError, select::choose_policy},
     NATIVE, decide, denial_message, inject_pod, pod, policy,
 };
 use crate::inject::InjectDecision;
@@ -21,14 +21,12 @@ fn selected_name(
     policies: &[Arc<SidecarPolicy>],
     labels: &[(&str, &str)],
     named: Option<&str>,
-) -> Result<String, PolicySelection> {
+) -> Result<String, InjectError> {
     let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
     let annotations: BTreeMap<String, String> =
         named.map(|name| ("sidecar.io/policy".to_owned(), name.to_owned())).into_iter().collect();
-    match choose_policy(policies, "analytics", &labels, &annotations) {
-        PolicySelection::Selected(policy) => Ok(policy.metadata.name.clone().unwrap()),
-        other => Err(other),
-    }
+    choose_policy(policies, "analytics", &labels, &annotations)
+        .map(|policy| policy.metadata.name.clone().unwrap())
 }
 
 #[test]
@@ -57,9 +55,10 @@ fn named_policy_ignores_selector() {
         policy("any", json!({"priority": 9})),
     ];
     assert_eq!(selected_name(&policies, &[], Some("data")).unwrap(), "data");
-    let missing = PolicySelection::Missing {
+    let missing = InjectError::MissingPolicy {
+        namespace: "analytics".to_owned(),
         name: "typo".to_owned(),
-        existing_policy_names: vec!["any".to_owned(), "data".to_owned()],
+        existing: vec!["any".to_owned(), "data".to_owned()],
     };
     assert_eq!(selected_name(&policies, &[], Some("typo")).unwrap_err(), missing);
     let message = denial_message(&pod(&[("sidecar.io/policy", "typo")]), &policies, NATIVE);
@@ -73,11 +72,11 @@ fn ignores_policy_in_other_namespace() {
     let other_namespace = [Arc::new(other_namespace)];
     assert_eq!(
         selected_name(&other_namespace, &[], None).unwrap_err(),
-        PolicySelection::NoMatch { reasons: Vec::new() }
+        InjectError::NoMatchingPolicy { namespace: "analytics".to_owned(), reasons: Vec::new() }
     );
     assert!(matches!(
         selected_name(&other_namespace, &[], Some("data")),
-        Err(PolicySelection::Missing { .. })
+        Err(InjectError::MissingPolicy { .. })
     ));
 }
 
@@ -118,7 +117,7 @@ fn selectors_match_and_explain_mismatches() {
     ] {
         let policies = [policy("data", json!({"podSelector": selector}))];
         match selected_name(&policies, &labels, None) {
-            Err(PolicySelection::NoMatch { reasons }) => {
+            Err(InjectError::NoMatchingPolicy { reasons, .. }) => {
                 assert!(reasons[0].1.starts_with(reason), "{:?}", reasons[0])
             }
             other => panic!("{selector}: {other:?}"),

@@ -86,7 +86,7 @@ impl RouteError {
 
 /// The route state that all listeners of a policy share.
 pub(super) struct RouteResolutionState {
-    reports: Vec<(ParentRef, RouteReport)>,
+    pub(super) reports: Vec<(ParentRef, RouteReport)>,
     /// How many bytes of the [`MAX_ROUTES_BYTES`] budget are left for further routes.
     remaining_route_budget_bytes: usize,
     /// The routes of each namespace that was searched, by Service. A mesh looks up every Service.
@@ -110,10 +110,6 @@ impl RouteResolutionState {
             remaining_route_budget_bytes: MAX_ROUTES_BYTES,
             routes_by_namespace: HashMap::new(),
         }
-    }
-
-    pub(super) fn into_reports(self) -> Vec<(ParentRef, RouteReport)> {
-        self.reports
     }
 }
 
@@ -448,8 +444,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
         sites: &mut SiteSetBuilder<'_>,
         report: &mut RouteReport,
     ) -> String {
-        self.resolve_backend_site(route, backend, sites).unwrap_or_else(|invalid| {
-            let InvalidBackend { site, error } = *invalid;
+        self.resolve_backend_site(route, backend, sites).unwrap_or_else(|(site, error)| {
             let site = sites.add_placeholder(&site, &backend.name, error.message.clone());
             if !report.unresolved_refs.contains(&error) {
                 report.unresolved_refs.push(error);
@@ -458,16 +453,15 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
         })
     }
 
-    /// Returns the site name for a backend, adding the site if necessary.
+    /// Returns the site name for a backend, adding the site if necessary. An error comes with the name of
+    /// the placeholder site that gets the requests instead.
     fn resolve_backend_site(
         &mut self,
         route: &RouteInfo,
         backend: &BackendRef,
         sites: &mut SiteSetBuilder<'_>,
-    ) -> Result<String, Box<InvalidBackend>> {
-        let invalid = |reason, site: String, message: String| {
-            Err(Box::new(InvalidBackend { site, error: RouteError::new(reason, message) }))
-        };
+    ) -> Result<String, (String, RouteError)> {
+        let invalid = |reason, site: String, message: String| Err((site, RouteError::new(reason, message)));
         let Some(service) = backend.service_key(&route.id.key.namespace) else {
             let BackendRef { group, kind, name, .. } = backend;
             let message = format!("{kind} {name} in group {group:?} is not a Service");
@@ -586,7 +580,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
             namespace: Some(service.namespace.clone()),
             port: ServicePort::Number(port),
         };
-        match self.resolver.try_resolve_service(&reference, service, Transport::Tcp) {
+        match self.resolver.resolve_service(&reference, Transport::Tcp) {
             Ok(source) => {
                 let backend =
                     BackendReference { service: Some(reference), addresses: None, dns: None, weight: 1 };
@@ -608,13 +602,6 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
     fn report_route(&mut self, report: RouteReport, parents: Vec<ParentRef>) {
         self.state.reports.extend(parents.into_iter().map(|parent| (parent, report.clone())));
     }
-}
-
-/// A route's backend reference that does not resolve. Its requests go to a placeholder group of backends
-/// named `site`.
-struct InvalidBackend {
-    site: String,
-    error: RouteError,
 }
 
 /// Adds a catch-all rule that returns 500, for a Service whose routes have no usable rule. Otherwise,

@@ -36,10 +36,7 @@ pub(super) async fn survey_namespace(client: &Client, namespace: &str) -> (MeshS
 
 /// Fetches the reports of the pods whose policy is Strict.
 pub(super) async fn query_strict_pods(survey: &mut MeshSurvey, client: &Client, time_limit: Duration) {
-    let query = |pod: &SurveyedPod| {
-        let sidecar = PodProxy::new(client, pod.namespace(), &pod.name);
-        async move { sidecar.query_mesh().await }
-    };
+    let query = |pod: &SurveyedPod| PodProxy::new(client, pod.namespace(), &pod.name).query_mesh();
     survey.query_sidecars(SurveyedPod::is_strict, time_limit, query).await;
     survey.find_outside_callers(client).await;
 }

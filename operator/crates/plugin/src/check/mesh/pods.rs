@@ -44,12 +44,11 @@ impl CheckedPod {
 
     pub(super) fn from_metadata(metadata: ObjectMeta) -> Self {
         let mut all = metadata.annotations.unwrap_or_default();
-        let bypassed = all.get(annotations::NOT_INTERCEPTED_HOSTS);
         Self {
             namespace: metadata.namespace.unwrap_or_default(),
             name: metadata.name.unwrap_or_default(),
             labels: metadata.labels.unwrap_or_default(),
-            bypassed: bypassed.map(|text| BypassedHostname::parse_list(text)).unwrap_or_default(),
+            bypassed: BypassedHostname::from_annotations(&all),
             mesh: PodMesh::from_annotations(&all),
             policy: all.remove(annotations::INJECTED_POLICY),
             account: all.remove(annotations::SERVICE_ACCOUNT),

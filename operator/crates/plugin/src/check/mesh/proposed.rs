@@ -19,7 +19,7 @@ use operator_injection::inject::{
     kv_group::main_group,
     mesh::{PodMesh, desired_capture, select_services},
     mesh_warnings::{MeshNamespace, MeshWorkload, mesh_warnings},
-    select::{PolicySelection, choose_policy, is_cluster_scoped},
+    select::{choose_policy, is_cluster_scoped},
     services::ServiceInfoSource,
 };
 
@@ -339,8 +339,7 @@ fn assume_recreated(pod: &mut SurveyedPod, annotations: &Labels, policies: &[Arc
     if pod.mesh.capture.is_some() || pod.is_opted_out {
         return;
     }
-    let selection = choose_policy(policies, pod.namespace(), &pod.labels, annotations);
-    let PolicySelection::Selected(policy) = selection else { return };
+    let Ok(policy) = choose_policy(policies, pod.namespace(), &pod.labels, annotations) else { return };
     let name = policy.name_any();
     let skip_ports = policy.spec.mesh.iter().flat_map(|mesh| &mesh.skip_ports).copied().collect();
     pod.mesh = PodMesh { capture: desired_capture(&policy.spec), skip_ports, ..PodMesh::default() };
