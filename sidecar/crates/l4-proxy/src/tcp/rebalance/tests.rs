@@ -1,6 +1,6 @@
 //! Rebalancer tests with simulated workers.
 
-use std::{cell::RefCell, net::SocketAddr, rc::Rc};
+use std::{cell::RefCell, future::pending, net::SocketAddr, rc::Rc};
 
 use crds::config::{TcpListener, UdpListener};
 use serde_json::{Value, json};
