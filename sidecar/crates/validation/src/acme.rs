@@ -3,10 +3,7 @@
 
 use std::{collections::HashMap, net::IpAddr};
 
-use crds::{
-    config::{Acme, AcmeChallenge},
-    listener::ListenerView,
-};
+use crds::config::{Acme, AcmeChallenge};
 
 use super::{
     Problem,
@@ -14,15 +11,15 @@ use super::{
     listeners::{AnyListener, ListenerSet},
 };
 
-pub(super) fn check_acme<'a>(listeners: &ListenerSet<'a>, problems: &mut Vec<Problem>) {
-    let has_plaintext_listener =
-        listeners.iter().any(|listener| matches!(listener, AnyListener::Http(http) if http.tls.is_none()));
+pub(super) fn check_acme(listeners: &ListenerSet<'_>, problems: &mut Vec<Problem>) {
+    let has_plaintext_listener = listeners
+        .entries
+        .iter()
+        .any(|(listener, _)| matches!(listener, AnyListener::Http(http) if http.tls.is_none()));
     let mut first_orders = HashMap::new();
-    let acme = |(listener, scope): (AnyListener<'a>, ListenerView<'a, _>)| {
-        Some((format!("{}.tls.acme", scope.field_path()), listener.acme()?))
-    };
-    for (path, settings) in listeners.iter_with_common_fields().filter_map(acme) {
-        let mut scope = FieldScope::new(path, problems);
+    for (listener, view) in &listeners.entries {
+        let Some(settings) = listener.acme() else { continue };
+        let mut scope = FieldScope::new(format!("{}.tls.acme", view.field_path()), problems);
         if settings.challenge == AcmeChallenge::Http01 && !has_plaintext_listener {
             let message = "the HTTP-01 challenge needs an HTTP listener without tls, because the CA connects to port 80";
             let remedy = "add one with address 0.0.0.0 and port 80, or set challenge: TlsAlpn01";

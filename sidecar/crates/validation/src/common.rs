@@ -85,17 +85,8 @@ pub(super) fn check_outlier_detection(rules: &OutlierDetection, scope: &mut Fiel
     }
 }
 
-/// Validates backend sources. `listen_address` is rejected as a backend because it would create a loop; pass
-/// `None` to allow it.
-pub(super) fn check_backends(
-    backends: &[WeightedSource],
-    listen_address: Option<&Address>,
-    scope: &mut FieldScope<'_>,
-) {
-    check_sources("backends", backends, listen_address, scope);
-}
-
-/// Like [`check_backends`], for a list in another `field`.
+/// Validates the backend sources in `field`. `listen_address` is rejected as a backend because it would create
+/// a loop; pass `None` to allow it.
 pub(super) fn check_sources(
     field: &str,
     sources: &[WeightedSource],

@@ -46,9 +46,8 @@ pub(super) fn diagnose_undecodable(
     problems.extend(files.iter().flat_map(file_items::find_latent_template_errors));
     let mut rejected = merge_into_invalid_config(text, problems, SchemaFindings::check(schema, text, value));
     if rejected.problems.is_empty() {
-        let mut problems = vec![problem_from_serde_error(value)];
-        LineIndex::parse(text).assign_lines(&mut problems);
-        rejected.problems = problems;
+        rejected.problems.push(problem_from_serde_error(value));
+        LineIndex::parse(text).assign_lines(&mut rejected.problems);
     }
     rejected
 }
@@ -81,12 +80,8 @@ pub(super) fn merge_into_invalid_config(
 fn problem_from_serde_error(value: &Value) -> Problem {
     match serde_path_to_error::deserialize::<_, SidecarConfig>(value) {
         Err(error) => {
-            let path = error.path().to_string();
-            Problem::for_field(
-                path,
-                error.into_inner().to_string(),
-                "see the policy reference for this field",
-            )
+            let remedy = "see the policy reference for this field";
+            Problem::for_field(error.path().to_string(), error.inner().to_string(), remedy)
         }
         Ok(_) => Problem::for_field("", "not a valid configuration", "see the policy reference"),
     }

@@ -69,5 +69,5 @@ fn check_peers(peers: &KvPeers, scope: &mut FieldScope<'_>) {
     }
     // Pass no listen address, because a store may list itself as a peer. That lets all stores share one peer
     // list.
-    common::check_backends(&peers.backends, None, scope);
+    common::check_sources("backends", &peers.backends, None, scope);
 }

@@ -11,7 +11,7 @@ use crds::{
 };
 
 use super::{
-    common::{self, check_backends, check_nonzero, check_unique_name},
+    common::{self, check_nonzero, check_sources, check_unique_name},
     field_scope::FieldScope,
 };
 
@@ -48,7 +48,7 @@ pub(super) fn check_tcp_listener(listener: &TcpListener, scope: &mut FieldScope<
     check_rebalance(settings, scope);
     let listen_address = listener.view(0).address_causing_proxy_loop();
     check_sites(&listener.sites, &listener.backends, scope, |backends, scope| {
-        check_backends(backends, listen_address.as_ref(), scope);
+        check_sources("backends", backends, listen_address.as_ref(), scope);
     });
 }
 
@@ -107,7 +107,7 @@ fn check_sni_routes(listener: &TcpListener, scope: &mut FieldScope<'_>) {
                 scope.list_item("serverNames", index).report(message, "list each name in only one route");
             }
         }
-        check_backends(&route.backends, listen_address.as_ref(), &mut scope);
+        check_sources("backends", &route.backends, listen_address.as_ref(), &mut scope);
     }
 }
 
@@ -122,7 +122,7 @@ pub(super) fn check_udp_listener(listener: &UdpListener, scope: &mut FieldScope<
     }
     let listen_address = listener.view(0).address_causing_proxy_loop();
     check_sites(&listener.sites, &listener.backends, scope, |backends, scope| {
-        check_backends(backends, listen_address.as_ref(), scope);
+        check_sources("backends", backends, listen_address.as_ref(), scope);
         check_no_unix_sockets(backends, scope);
     });
 }

@@ -80,7 +80,7 @@ impl LineIndex {
     }
 
     /// Returns the line of a field such as `http[0].port`, or of its nearest ancestor below the root.
-    fn find_line(&self, path: &str) -> Option<usize> {
+    pub(super) fn find_line(&self, path: &str) -> Option<usize> {
         self.follow(path.split(['.', '[', ']']).filter(|step| !step.is_empty()))
     }
 

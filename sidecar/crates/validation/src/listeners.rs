@@ -8,8 +8,9 @@ use crds::{
 /// The listeners that were deserialized successfully, and the key-value store.
 #[derive(Debug)]
 pub(super) struct ListenerSet<'a> {
-    /// HTTP, then TCP, then UDP listeners, each with its index in its own protocol's list.
-    entries: Vec<(usize, AnyListener<'a>)>,
+    /// HTTP, then TCP, then UDP listeners, each with the fields common to all protocols, such as its name,
+    /// address and field path.
+    pub(super) entries: Vec<(AnyListener<'a>, ListenerView<'a, WeightedSource>)>,
     pub(super) kv: Option<&'a KvStore>,
 }
 
@@ -34,19 +35,8 @@ impl<'a> ListenerSet<'a> {
         let tcp = tcp.into_iter().map(|listener| listener.map(AnyListener::Tcp)).enumerate();
         let udp = udp.into_iter().map(|listener| listener.map(AnyListener::Udp)).enumerate();
         let all = http.chain(tcp).chain(udp);
-        Self { entries: all.filter_map(|(index, listener)| Some((index, listener?))).collect(), kv }
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = AnyListener<'a>> {
-        self.entries.iter().map(|(_, listener)| *listener)
-    }
-
-    /// Iterates over the listeners, each paired with the fields common to all protocols, such as its name,
-    /// address and field path.
-    pub(super) fn iter_with_common_fields(
-        &self,
-    ) -> impl Iterator<Item = (AnyListener<'a>, ListenerView<'a, WeightedSource>)> {
-        self.entries.iter().map(|(index, listener)| (*listener, listener.common_fields(*index)))
+        let entries = all.filter_map(|(index, listener)| Some((listener?, listener?.common_fields(index))));
+        Self { entries: entries.collect(), kv }
     }
 }
 
@@ -60,7 +50,7 @@ impl<'a> From<&'a SidecarConfig> for ListenerSet<'a> {
 impl<'a> AnyListener<'a> {
     /// Returns the fields that are common to all listener protocols. `index` is the listener's position in
     /// its protocol's list.
-    pub(super) fn common_fields(self, index: usize) -> ListenerView<'a, WeightedSource> {
+    fn common_fields(self, index: usize) -> ListenerView<'a, WeightedSource> {
         match self {
             Self::Http(http) => http.view(index),
             Self::Tcp(tcp) => tcp.view(index),

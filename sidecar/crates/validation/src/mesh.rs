@@ -36,11 +36,11 @@ pub(super) fn check_requests(access: &MeshAccess) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (rule_index, rule) in access.allow.iter().enumerate() {
         for (index, request) in rule.requests.iter().enumerate() {
-            let path = format!("mesh.allow[{rule_index}].requests[{index}]");
-            problems.extend(request.path.as_ref().and_then(|matcher| check_path(matcher, &path)));
+            let scope =
+                &mut FieldScope::new(format!("mesh.allow[{rule_index}].requests[{index}]"), &mut problems);
+            request.path.iter().for_each(|matcher| check_path(matcher, scope));
             if request.is_empty() {
-                let remedy = "set method, path or grpcMethod";
-                problems.push(Problem::for_field(path, "an empty match admits no request", remedy));
+                scope.report("an empty match admits no request", "set method, path or grpcMethod");
             }
         }
     }

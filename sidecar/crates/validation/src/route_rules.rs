@@ -1,31 +1,28 @@
 //! Validation of an HTTP listener's routes and other request matchers.
 
 use crds::config::{
-    AnchoredRegex, Authentication, FieldMatchType, HeaderModifier, HttpListener, HttpRoute, MirrorRef,
-    PathMatch, PathMatchType, RouteFilter, RouteMatch, SessionPersistence,
+    AnchoredRegex, Authentication, FieldMatchType, HeaderModifier, HttpListener, HttpRoute, PathMatch,
+    PathMatchType, RouteFilter, RouteMatch, SessionPersistence,
 };
 
-use super::Problem;
+use super::field_scope::FieldScope;
 
-/// Validates a listener's routes and public path matchers. The returned field paths are relative to the
-/// listener.
-pub(super) fn check_routes(listener: &HttpListener) -> Vec<Problem> {
-    let mut problems = Vec::new();
+/// Validates a listener's routes and public path matchers.
+pub(super) fn check_routes(listener: &HttpListener, scope: &mut FieldScope<'_>) {
     for (index, route) in listener.routes.iter().enumerate() {
-        check_route(listener, index, route, &mut problems);
+        let scope = &mut scope.list_item("routes", index);
+        if let Some(first) = listener.routes[..index].iter().position(|other| other.name == route.name) {
+            let message = format!("the name {:?} is already used by routes[{first}]", route.name);
+            scope.field("name").report(message, "give each route a unique name");
+        }
+        check_route(listener, route, scope);
     }
     for (index, rule) in listener.authentication.iter().flat_map(|settings| &settings.public).enumerate() {
-        problems.extend(check_path(&rule.path, &format!("authentication.public[{index}]")));
+        check_path(&rule.path, &mut scope.list_item("authentication.public", index));
     }
-    problems
 }
 
-fn check_route(listener: &HttpListener, index: usize, route: &HttpRoute, problems: &mut Vec<Problem>) {
-    let path = format!("routes[{index}]");
-    if let Some(first) = listener.routes[..index].iter().position(|other| other.name == route.name) {
-        let message = format!("the name {:?} is already used by routes[{first}]", route.name);
-        problems.push(Problem::for_field(format!("{path}.name"), message, "give each route a unique name"));
-    }
+fn check_route(listener: &HttpListener, route: &HttpRoute, scope: &mut FieldScope<'_>) {
     let mut check_site = |path: &str, name: &str, port: Option<u16>| {
         if !listener.sites.iter().any(|site| site.name == name) {
             let names: Vec<&str> = listener.sites.iter().map(|site| &*site.name).collect();
@@ -35,110 +32,116 @@ fn check_route(listener: &HttpListener, index: usize, route: &HttpRoute, problem
                 Some(_) => "a route in a configuration file cannot reference a Service".to_owned(),
                 None => format!("the listener has no site {name:?}"),
             };
-            let remedy = format!("add the site, or use one of: {}", names.join(", "));
-            problems.push(Problem::for_field(path, message, remedy));
+            scope.field(path).report(message, format!("add the site, or use one of: {}", names.join(", ")));
         }
     };
-    for (path, filter, _) in filters_with_errors(route, &path) {
-        if let Some(MirrorRef { name, port, .. }) =
-            filter.request_mirror.as_ref().map(|mirror| &mirror.backend_ref)
-        {
-            check_site(&format!("{path}.requestMirror.backendRef.name"), name, *port);
+    for (path, filter, _) in filters_with_errors(route) {
+        if let Some(target) = filter.request_mirror.as_ref().map(|mirror| &mirror.backend_ref) {
+            check_site(&format!("{path}.requestMirror.backendRef.name"), &target.name, target.port);
         }
     }
     for (position, backend) in route.backend_refs.iter().enumerate() {
-        check_site(&format!("{path}.backendRefs[{position}].name"), &backend.name, backend.port);
+        check_site(&format!("backendRefs[{position}].name"), &backend.name, backend.port);
     }
     if route.split_by.as_ref().is_some_and(|by| !by.has_exactly_one_key()) {
         let remedy = "set user: true, or the name of a header or cookie";
-        problems.push(Problem::for_field(format!("{path}.splitBy"), "must have exactly one field", remedy));
+        scope.field("splitBy").report("must have exactly one field", remedy);
     }
     if route.splits_by_user()
         && !listener.authentication.as_deref().is_some_and(Authentication::identifies_clients)
     {
         let remedy = "add authentication to the listener (external needs responseHeaders), or split by a header or cookie";
-        problems.push(Problem::for_field(
-            format!("{path}.splitBy.user"),
-            "this listener does not identify users",
-            remedy,
-        ));
+        scope.field("splitBy.user").report("this listener does not identify users", remedy);
     }
     for (position, matcher) in route.matches.iter().enumerate() {
-        check_match(matcher, &format!("{path}.matches[{position}]"), problems);
+        check_match(matcher, &mut scope.list_item("matches", position));
     }
     if let Some((message, remedy)) =
         route.session_persistence.as_ref().and_then(SessionPersistence::describe_invalid)
     {
-        problems.push(Problem::for_field(format!("{path}.sessionPersistence"), message, remedy));
+        scope.field("sessionPersistence").report(message, remedy);
     }
-    for (path, filter, error) in filters_with_errors(route, &path) {
+    for (path, filter, error) in filters_with_errors(route) {
+        let scope = &mut scope.field(path);
         if let Some((message, remedy)) = error {
-            problems.push(Problem::for_field(&path, message, remedy));
+            scope.report(message, remedy);
         }
         let modifiers = filter.request_header_modifier.iter().chain(&filter.response_header_modifier);
-        problems.extend(
-            modifiers
-                .flat_map(HeaderModifier::protected_headers)
-                .map(|name| framing_header_problem(name, &path)),
-        );
+        for name in modifiers.flat_map(HeaderModifier::protected_headers) {
+            report_framing_header(name, scope);
+        }
     }
 }
 
 /// An error message and a suggested fix.
 type FilterError = (&'static str, &'static str);
 
-/// Returns each filter of the route and of its backends, with its field path and its error, if any.
-fn filters_with_errors<'a>(
-    route: &'a HttpRoute,
-    path: &'a str,
-) -> impl Iterator<Item = (String, &'a RouteFilter, Option<FilterError>)> {
+/// Returns each filter of the route and of its backends, with its path in the route and its error, if any.
+fn filters_with_errors(
+    route: &HttpRoute,
+) -> impl Iterator<Item = (String, &RouteFilter, Option<FilterError>)> {
     let of_route = route.filters.iter().enumerate().map(move |(index, filter)| {
-        (format!("{path}.filters[{index}]"), filter, route.describe_invalid_filter(index))
+        (format!("filters[{index}]"), filter, route.describe_invalid_filter(index))
     });
     let of_backends = route.backend_refs.iter().enumerate().flat_map(move |(position, backend)| {
         backend.filters.iter().enumerate().map(move |(index, filter)| {
-            let path = format!("{path}.backendRefs[{position}].filters[{index}]");
+            let path = format!("backendRefs[{position}].filters[{index}]");
             (path, filter, route.describe_invalid_filter_in(&backend.filters, index))
         })
     });
     of_route.chain(of_backends)
 }
 
-fn check_match(matcher: &RouteMatch, path: &str, problems: &mut Vec<Problem>) {
+fn check_match(matcher: &RouteMatch, scope: &mut FieldScope<'_>) {
     if let Some(method) = &matcher.grpc_method {
-        problems.extend(check_regex(method, &format!("{path}.grpcMethod")));
+        check_regex(method, &mut scope.field("grpcMethod"));
     }
-    problems.extend(check_path(&matcher.path, path));
+    check_path(&matcher.path, scope);
     for (list, fields) in [("headers", &matcher.headers), ("queryParams", &matcher.query_params)] {
         for (index, field) in fields.iter().enumerate() {
             if field.kind == FieldMatchType::RegularExpression {
-                problems.extend(check_regex(&field.value, &format!("{path}.{list}[{index}].value")));
+                check_regex(&field.value, &mut scope.list_item(list, index).field("value"));
             }
         }
     }
 }
 
-pub(super) fn check_path(matcher: &PathMatch, path: &str) -> Option<Problem> {
-    let is_expression = matcher.kind == PathMatchType::RegularExpression;
-    is_expression.then(|| check_regex(&matcher.value, &format!("{path}.path.value")))?
+pub(super) fn check_path(matcher: &PathMatch, scope: &mut FieldScope<'_>) {
+    if matcher.kind == PathMatchType::RegularExpression {
+        check_regex(&matcher.value, &mut scope.field("path.value"));
+    }
 }
 
-fn check_regex(pattern: &str, path: &str) -> Option<Problem> {
-    AnchoredRegex::new(pattern).err().map(|error| Problem::for_field(path, error.message, error.remedy))
+fn check_regex(pattern: &str, scope: &mut FieldScope<'_>) {
+    if let Err(error) = AnchoredRegex::new(pattern) {
+        scope.report(error.message, error.remedy);
+    }
 }
 
-fn framing_header_problem(name: &str, path: &str) -> Problem {
+fn report_framing_header(name: &str, scope: &mut FieldScope<'_>) {
     let remedy = match name.eq_ignore_ascii_case("host") {
         true => "use a URLRewrite filter with hostname",
         false => "remove it",
     };
-    let message = format!("{name} cannot be changed, because it controls message framing or routing");
-    Problem::for_field(path, message, remedy)
+    scope.report(format!("{name} cannot be changed, because it controls message framing or routing"), remedy);
 }
 
 #[cfg(test)]
 mod tests {
-    use super::check_routes;
+    use crate::{Problem, field_scope::FieldScope};
+
+    fn check_routes(listener: &str) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        super::check_routes(
+            &serde_yaml::from_str(listener).unwrap(),
+            &mut FieldScope::new("http[0]", &mut problems),
+        );
+        let relative = |problem: Problem| Problem {
+            path: problem.path.strip_prefix("http[0].").unwrap().to_owned(),
+            ..problem
+        };
+        problems.into_iter().map(relative).collect()
+    }
 
     #[test]
     fn split_by_user_requires_identified_users() {
@@ -148,7 +151,7 @@ mod tests {
             let listener = format!(
                 "{{name: web, port: 80, {sites}, routes: [{{name: a, splitBy: {{{split}}}, {refs}}}], authentication: {authentication}}}"
             );
-            let problems = check_routes(&serde_yaml::from_str(&listener).unwrap());
+            let problems = check_routes(&listener);
             problems.into_iter().map(|problem_paths| problem_paths.path).collect::<Vec<_>>()
         };
         for (split, authentication, field) in [
@@ -225,7 +228,7 @@ mod tests {
         ] {
             let listener =
                 format!("{{name: web, port: 80, sites: [{{name: main, backends: []}}], routes: [{routes}]}}");
-            let problems = check_routes(&serde_yaml::from_str(&listener).unwrap());
+            let problems = check_routes(&listener);
             let [problem] = &problems[..] else { panic!("{routes}: {problems:?}") };
             assert_eq!(problem.path, field, "{routes}");
             assert!(problem.message.contains(expected), "{}", problem.message);

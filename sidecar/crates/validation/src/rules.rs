@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::{
     Problem, acme, cache,
     common::{
-        check_backend_tls, check_backends, check_health_check_schedule, check_listener_tls, check_nonzero,
-        check_outlier_detection, check_unique_name,
+        check_backend_tls, check_health_check_schedule, check_listener_tls, check_nonzero,
+        check_outlier_detection, check_sources, check_unique_name,
     },
     field_scope::FieldScope,
     kv, l4,
@@ -44,7 +44,7 @@ pub(super) fn check_listeners(listeners: &ListenerSet<'_>, admin_address: Socket
     let mut problems = Vec::new();
     sockets::check_sockets(listeners, admin_address, &mut problems);
     acme::check_acme(listeners, &mut problems);
-    for (listener, view) in listeners.iter_with_common_fields() {
+    for (listener, view) in &listeners.entries {
         let scope = &mut FieldScope::new(view.field_path(), &mut problems);
         match listener {
             AnyListener::Http(listener) => check_http_listener(listener, scope),
@@ -70,9 +70,7 @@ pub(super) fn check_http_listener(listener: &HttpListener, scope: &mut FieldScop
     check_outlier_detection(&settings.outlier_detection, scope);
     middleware::check_middleware(listener, scope);
     cache::check_cache(listener, &mut scope.field("cache"));
-    for problem in route_rules::check_routes(listener) {
-        scope.field(problem.path).report(problem.message, problem.remedy);
-    }
+    route_rules::check_routes(listener, scope);
     let listen_address = listener.view(0).address_causing_proxy_loop();
     let mut names = HashMap::new();
     for (index, Site { name, backends, tls, .. }) in listener.sites.iter().enumerate() {
@@ -81,7 +79,7 @@ pub(super) fn check_http_listener(listener: &HttpListener, scope: &mut FieldScop
         if let Some(tls) = tls {
             check_backend_tls(tls, &mut scope.field("tls"));
         }
-        self::check_backends(backends, listen_address.as_ref(), scope);
+        check_sources("backends", backends, listen_address.as_ref(), scope);
     }
 }
 
@@ -97,16 +95,11 @@ fn check_health(health: &HealthCheck, scope: &mut FieldScope<'_>) {
 }
 
 fn check_timeouts(timeouts: &HttpTimeouts, scope: &mut FieldScope<'_>) {
-    let HttpTimeouts { connect, first_byte, idle, total, .. } = timeouts;
-    for (field, value) in [
-        ("connect", Some(connect)),
-        ("firstByte", Some(first_byte)),
-        ("idle", Some(idle)),
-        ("total", total.as_ref()),
-    ] {
-        if let Some(value) = value {
-            check_nonzero(*value, &mut scope.field(field));
-        }
+    check_nonzero(timeouts.connect, &mut scope.field("connect"));
+    check_nonzero(timeouts.first_byte, &mut scope.field("firstByte"));
+    check_nonzero(timeouts.idle, &mut scope.field("idle"));
+    if let Some(total) = timeouts.total {
+        check_nonzero(total, &mut scope.field("total"));
     }
 }
 

@@ -146,8 +146,8 @@ impl Reporter for SchemaChecker<'_> {
     }
 
     fn check_pattern(&mut self, path: &str, text: &str, schema: &Value) {
-        if let Some(Err((message, remedy))) = validator_for(schema).map(|parse| parse(text)) {
-            self.report(path, message, remedy);
+        if let Some(Err(error)) = validator_for(schema).map(|parse| parse(text)) {
+            self.report(path, error.message, error.remedy);
         }
     }
 }

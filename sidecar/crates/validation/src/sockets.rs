@@ -68,7 +68,7 @@ pub(super) fn check_sockets(
 }
 
 fn collect_sockets<'a>(listeners: &ListenerSet<'a>) -> Vec<ListenerSocket<'a>> {
-    let listener_sockets = listeners.iter_with_common_fields().map(|(_, listener)| ListenerSocket {
+    let listener_sockets = listeners.entries.iter().map(|(_, listener)| ListenerSocket {
         path: listener.field_path(),
         name: listener.name,
         has_configured_name: true,
@@ -98,7 +98,7 @@ fn collect_sockets<'a>(listeners: &ListenerSet<'a>) -> Vec<ListenerSocket<'a>> {
         let listen_address = peers.address.clone().unwrap_or(ListenAddress::Ip(Ipv4Addr::UNSPECIFIED.into()));
         other_socket("kv.peers", KV_PEERS_DISPLAY_NAME, listen_address, peers.port)
     });
-    let groups = listeners.iter_with_common_fields().filter_map(|(listener, view)| {
+    let groups = listeners.entries.iter().filter_map(|(listener, view)| {
         let AnyListener::Http(http) = listener else { return None };
         let group = http.served_cache_group()?;
         let listen_address = group.address.clone().unwrap_or(ListenAddress::Ip(Ipv4Addr::UNSPECIFIED.into()));

@@ -11,14 +11,14 @@ use crds::{
     units::{
         AccountPattern, AddressPattern, BucketName, ByteSize, CallerPattern, DnsName, Duration, FileMode,
         FilePath, HexBytes, HttpUrl, IpNetwork, ListenAddress, PathGlob, PathPrefix, RedirectHost,
-        ServerNamePattern, StatusRange,
+        ServerNamePattern, StatusRange, ValueError,
     },
 };
 use serde_json::Value;
 
 pub(super) static DURATION_PATTERN: LazyLock<Option<String>> = LazyLock::new(schema_pattern::<Duration>);
 
-pub(super) type StringValidator = fn(&str) -> Result<(), (String, String)>;
+pub(super) type StringValidator = fn(&str) -> Result<(), ValueError>;
 
 /// Returns the validator for the `pattern` of a string schema.
 pub(super) fn validator_for(schema: &Value) -> Option<StringValidator> {
@@ -68,139 +68,108 @@ fn schema_pattern<T: schemars::JsonSchema>() -> Option<String> {
     schema.get("pattern").and_then(Value::as_str).map(str::to_owned)
 }
 
-fn validate_parsed<T: FromStr<Err = crds::units::ValueError>>(text: &str) -> Result<(), (String, String)> {
-    text.parse::<T>().map(drop).map_err(|error| (error.message, error.remedy))
+fn validate_parsed<T: FromStr<Err = ValueError>>(text: &str) -> Result<(), ValueError> {
+    text.parse::<T>().map(drop)
 }
 
-fn validate_cors_origin(text: &str) -> Result<(), (String, String)> {
-    if CorsOrigin::is_valid_pattern(text) {
-        return Ok(());
-    }
+/// Fails with the quoted `text` and the `complaint` about it, unless it is valid.
+fn require(is_valid: bool, text: &str, complaint: &str, remedy: &str) -> Result<(), ValueError> {
+    let error = || ValueError { message: format!("{text:?} {complaint}"), remedy: remedy.to_owned() };
+    if is_valid { Ok(()) } else { Err(error()) }
+}
+
+fn validate_cors_origin(text: &str) -> Result<(), ValueError> {
     let remedy = "use a scheme and a host without a path, as in https://*.example.com, or * for all origins";
-    Err((format!("{text:?} is not an origin"), remedy.to_owned()))
+    require(CorsOrigin::is_valid_pattern(text), text, "is not an origin", remedy)
 }
 
-fn validate_method(text: &str) -> Result<(), (String, String)> {
+fn validate_method(text: &str) -> Result<(), ValueError> {
     let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b"_-".contains(&byte);
-    if text.starts_with(|first: char| first.is_ascii_uppercase()) && text.bytes().all(is_allowed) {
-        return Ok(());
-    }
-    Err((format!("{text:?} is not an HTTP method"), "use a single uppercase method, such as PUT".to_owned()))
+    let is_valid = text.starts_with(|first: char| first.is_ascii_uppercase()) && text.bytes().all(is_allowed);
+    require(is_valid, text, "is not an HTTP method", "use a single uppercase method, such as PUT")
 }
 
-fn validate_request_path(text: &str) -> Result<(), (String, String)> {
-    if text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Ok(());
-    }
-    let message = format!("{text:?} is not a valid request path");
-    Err((message, "use a leading slash and no spaces, as in /health/ready".to_owned()))
+fn validate_request_path(text: &str) -> Result<(), ValueError> {
+    let is_valid = text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let remedy = "use a leading slash and no spaces, as in /health/ready";
+    require(is_valid, text, "is not a valid request path", remedy)
 }
 
-fn validate_route_path(text: &str) -> Result<(), (String, String)> {
+fn validate_route_path(text: &str) -> Result<(), ValueError> {
     validate_request_path(text)?;
-    if text.contains(['?', '#', '"', '<', '>']) {
-        let message = format!("{text:?} contains more than a path");
-        return Err((message, "remove the query and fragment".to_owned()));
-    }
-    Ok(())
+    let is_valid = !text.contains(['?', '#', '"', '<', '>']);
+    require(is_valid, text, "contains more than a path", "remove the query and fragment")
 }
 
-fn validate_cookie_path(text: &str) -> Result<(), (String, String)> {
+fn validate_cookie_path(text: &str) -> Result<(), ValueError> {
     validate_request_path(text)?;
-    let problem = || (format!("{text:?} is not a valid cookie path"), "remove the semicolon".to_owned());
-    if text.contains(';') { Err(problem()) } else { Ok(()) }
+    require(!text.contains(';'), text, "is not a valid cookie path", "remove the semicolon")
 }
 
-fn validate_login_prefix(text: &str) -> Result<(), (String, String)> {
+fn validate_login_prefix(text: &str) -> Result<(), ValueError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._~-".contains(&byte);
     let is_segment = |segment: &str| !segment.is_empty() && segment.bytes().all(is_allowed);
-    if text.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment)) {
-        return Ok(());
-    }
-    let message = format!("{text:?} is not a valid path prefix");
-    Err((message, "use a path without a trailing slash or special characters, such as /oauth2".to_owned()))
+    let is_valid = text.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment));
+    let remedy = "use a path without a trailing slash or special characters, such as /oauth2";
+    require(is_valid, text, "is not a valid path prefix", remedy)
 }
 
-fn validate_account_name(text: &str) -> Result<(), (String, String)> {
-    if text == "*" || crds::names::is_valid_object_name(text) || text.parse::<AccountPattern>().is_ok() {
-        return Ok(());
-    }
-    let message = format!("{text:?} is not a valid ServiceAccount name");
-    Err((message, "use NAME, NAMESPACE/NAME, or * for all accounts".to_owned()))
+fn validate_account_name(text: &str) -> Result<(), ValueError> {
+    let is_valid =
+        text == "*" || crds::names::is_valid_object_name(text) || text.parse::<AccountPattern>().is_ok();
+    let remedy = "use NAME, NAMESPACE/NAME, or * for all accounts";
+    require(is_valid, text, "is not a valid ServiceAccount name", remedy)
 }
 
-fn validate_grpc_name(text: &str) -> Result<(), (String, String)> {
-    let has_valid_chars = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.".contains(&byte));
-    if has_valid_chars && text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_') {
-        return Ok(());
-    }
-    let message = format!("{text:?} is not a valid gRPC name");
-    Err((message, "use an exact name without slashes, as in pay.Pay or Charge".to_owned()))
+fn validate_grpc_name(text: &str) -> Result<(), ValueError> {
+    let is_valid = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.".contains(&byte))
+        && text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
+    let remedy = "use an exact name without slashes, as in pay.Pay or Charge";
+    require(is_valid, text, "is not a valid gRPC name", remedy)
 }
 
-fn validate_port_name(text: &str) -> Result<(), (String, String)> {
+fn validate_port_name(text: &str) -> Result<(), ValueError> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if text.bytes().all(is_allowed) && text.bytes().any(|byte| byte.is_ascii_lowercase()) {
-        return Ok(());
-    }
-    let message = format!("{text:?} is not a valid port name");
-    Err((message, "use the name of a container port, or a number without quotes".to_owned()))
+    let is_valid = text.bytes().all(is_allowed) && text.bytes().any(|byte| byte.is_ascii_lowercase());
+    let remedy = "use the name of a container port, or a number without quotes";
+    require(is_valid, text, "is not a valid port name", remedy)
 }
 
-fn validate_aws_name(text: &str) -> Result<(), (String, String)> {
+fn validate_aws_name(text: &str) -> Result<(), ValueError> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if !text.is_empty() && text.bytes().all(is_allowed) && !text.starts_with('-') && !text.ends_with('-') {
-        return Ok(());
-    }
-    let message = format!("{text:?} is not a valid AWS region or service");
-    Err((message, "use lowercase, as in eu-central-1 or execute-api".to_owned()))
+    let is_valid = !text.is_empty() && text.bytes().all(is_allowed) && text.trim_matches('-') == text;
+    let remedy = "use lowercase, as in eu-central-1 or execute-api";
+    require(is_valid, text, "is not a valid AWS region or service", remedy)
 }
 
-fn validate_role_arn(text: &str) -> Result<(), (String, String)> {
+fn validate_role_arn(text: &str) -> Result<(), ValueError> {
     let parts: Vec<&str> = text.splitn(6, ':').collect();
-    if let ["arn", partition, _, _, _, role] = parts[..]
-        && !partition.is_empty()
-        && role
-            .strip_prefix("role/")
-            .is_some_and(|name| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic()))
-    {
-        return Ok(());
-    }
-    let message = format!("{text:?} is not a valid role ARN");
-    Err((message, "use an ARN such as arn:aws:iam::123456789012:role/orders".to_owned()))
+    let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_valid = matches!(parts[..], ["arn", partition, _, _, _, role]
+        if !partition.is_empty() && role.strip_prefix("role/").is_some_and(is_name));
+    let remedy = "use an ARN such as arn:aws:iam::123456789012:role/orders";
+    require(is_valid, text, "is not a valid role ARN", remedy)
 }
 
-fn validate_header_name(text: &str) -> Result<(), (String, String)> {
-    http::HeaderName::from_bytes(text.as_bytes()).map(drop).map_err(|_| {
-        (
-            format!("{text:?} is not a valid header name"),
-            "use the name without a colon, as in X-Tenant".to_owned(),
-        )
-    })
+fn validate_header_name(text: &str) -> Result<(), ValueError> {
+    let is_valid = http::HeaderName::from_bytes(text.as_bytes()).is_ok();
+    require(is_valid, text, "is not a valid header name", "use the name without a colon, as in X-Tenant")
 }
 
-fn validate_host_header(text: &str) -> Result<(), (String, String)> {
-    text.parse::<http::uri::Authority>()
-        .ok()
-        .filter(|host| !host.as_str().contains('@'))
-        .map(drop)
-        .ok_or_else(|| {
-            let message = format!("{text:?} is not a valid host");
-            (message, "use a name or address with an optional port, as in s3.example.com:9000".to_owned())
-        })
+fn validate_host_header(text: &str) -> Result<(), ValueError> {
+    let is_valid = text.parse::<http::uri::Authority>().is_ok_and(|host| !host.as_str().contains('@'));
+    let remedy = "use a name or address with an optional port, as in s3.example.com:9000";
+    require(is_valid, text, "is not a valid host", remedy)
 }
 
-fn validate_server_name(text: &str) -> Result<(), (String, String)> {
+fn validate_server_name(text: &str) -> Result<(), ValueError> {
     let has_control = text.bytes().any(|byte| byte.is_ascii_control());
-    let problem = || (format!("{text:?} is not a valid server name"), "remove control characters".to_owned());
-    if has_control { Err(problem()) } else { Ok(()) }
+    require(!has_control, text, "is not a valid server name", "remove control characters")
 }
 
-fn validate_template_variable_name(text: &str) -> Result<(), (String, String)> {
-    let has_valid_chars = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if has_valid_chars && text.starts_with(|first: char| !first.is_ascii_digit()) {
-        return Ok(());
-    }
-    let message = format!("{text:?} is not a valid template variable name");
-    Err((message, "use letters, digits and underscores, as in db_host".to_owned()))
+fn validate_template_variable_name(text: &str) -> Result<(), ValueError> {
+    let is_valid = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        && text.starts_with(|first: char| !first.is_ascii_digit());
+    let remedy = "use letters, digits and underscores, as in db_host";
+    require(is_valid, text, "is not a valid template variable name", remedy)
 }

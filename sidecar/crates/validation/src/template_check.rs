@@ -105,13 +105,15 @@ pub(crate) struct TemplateCheckError {
     pub(crate) remedy: String,
 }
 
+type CheckResult<T = ()> = Result<T, TemplateCheckError>;
+
 /// Checks a template, given the names of the strings and of the maps that are available to it.
 pub(crate) fn check_template(
     text: &str,
     strings: &[&str],
     maps: &[&str],
     strictness: Strictness,
-) -> Result<(), TemplateCheckError> {
+) -> CheckResult {
     let analyze = || {
         let mut environment = build_environment(CONST_EVAL_MAX_VALUE_BYTES).map_err(syntax_error)?;
         environment.set_fuel(Some(CONST_EVAL_MAX_INSTRUCTIONS));
@@ -264,11 +266,7 @@ impl<'a> Analyzer<'a> {
     }
 
     /// Combines the results of two branches, only one of which is rendered.
-    fn join_branches<T>(
-        &self,
-        first: Result<T, TemplateCheckError>,
-        second: Result<T, TemplateCheckError>,
-    ) -> Result<T, TemplateCheckError> {
+    fn join_branches<T>(&self, first: CheckResult<T>, second: CheckResult<T>) -> CheckResult<T> {
         if self.is_strict { first.and(second) } else { second.or(first) }
     }
 
@@ -277,7 +275,7 @@ impl<'a> Analyzer<'a> {
         &self,
         expressions: impl IntoIterator<Item = &'e Expr<'a>>,
         scope: &Scope<'a>,
-    ) -> Result<(), TemplateCheckError>
+    ) -> CheckResult
     where
         'a: 'e,
     {
@@ -304,11 +302,11 @@ impl<'a> Analyzer<'a> {
         self.is_strict && self.guarded_names.borrow().contains(name)
     }
 
-    fn check_block(&self, statements: &[Stmt<'a>], scope: &mut Scope<'a>) -> Result<(), TemplateCheckError> {
+    fn check_block(&self, statements: &[Stmt<'a>], scope: &mut Scope<'a>) -> CheckResult {
         statements.iter().try_for_each(|statement| self.check_statement(statement, scope))
     }
 
-    fn check_statement(&self, statement: &Stmt<'a>, scope: &mut Scope<'a>) -> Result<(), TemplateCheckError> {
+    fn check_statement(&self, statement: &Stmt<'a>, scope: &mut Scope<'a>) -> CheckResult {
         if !self.try_spend_work_budget(1) {
             return Ok(());
         }
@@ -356,11 +354,7 @@ impl<'a> Analyzer<'a> {
         }
     }
 
-    fn check_loop(
-        &self,
-        for_loop: &ast::ForLoop<'a>,
-        scope: &mut Scope<'a>,
-    ) -> Result<(), TemplateCheckError> {
+    fn check_loop(&self, for_loop: &ast::ForLoop<'a>, scope: &mut Scope<'a>) -> CheckResult {
         let items = self.eval_rejecting_undefined(&for_loop.iter, scope)?;
         if matches!((&items, &for_loop.target), (AbstractValue::StringMap, Expr::List(_) | Expr::Tuple(_))) {
             let remedy = "add the items filter, as in {% for key, value in name | items %}";
@@ -387,7 +381,7 @@ impl<'a> Analyzer<'a> {
         &self,
         expression: &Expr<'a>,
         scope: &Scope<'a>,
-    ) -> Result<AbstractValue, TemplateCheckError> {
+    ) -> CheckResult<AbstractValue> {
         match self.eval(expression, scope)? {
             AbstractValue::Undefined => Err(self.undefined_error(expression)),
             inferred => Ok(inferred),
@@ -421,7 +415,7 @@ impl<'a> Analyzer<'a> {
         }
     }
 
-    fn eval(&self, expression: &Expr<'a>, scope: &Scope<'a>) -> Result<AbstractValue, TemplateCheckError> {
+    fn eval(&self, expression: &Expr<'a>, scope: &Scope<'a>) -> CheckResult<AbstractValue> {
         if !self.try_spend_work_budget(1) {
             return Ok(AbstractValue::Unknown);
         }
@@ -492,12 +486,7 @@ impl<'a> Analyzer<'a> {
         })
     }
 
-    fn check_test(
-        &self,
-        expression: &Expr<'a>,
-        test: &ast::Test<'a>,
-        scope: &Scope<'a>,
-    ) -> Result<(), TemplateCheckError> {
+    fn check_test(&self, expression: &Expr<'a>, test: &ast::Test<'a>, scope: &Scope<'a>) -> CheckResult {
         self.require_test(expression, test.name)?;
         match (test.name, &test.expr) {
             ("filter" | "test", Expr::Const(name)) => {
@@ -510,14 +499,14 @@ impl<'a> Analyzer<'a> {
         self.eval_arguments(&test.args, scope).map(drop)
     }
 
-    fn require_test(&self, expression: &Expr<'_>, name: &str) -> Result<(), TemplateCheckError> {
+    fn require_test(&self, expression: &Expr<'_>, name: &str) -> CheckResult {
         if is_test(&self.environment.empty_state(), name) || self.is_guarded(name) {
             return Ok(());
         }
         Err(error_at(expression, format!("test {name} is unknown"), "correct its name"))
     }
 
-    fn require_filter(&self, expression: &Expr<'_>, name: &str) -> Result<(), TemplateCheckError> {
+    fn require_filter(&self, expression: &Expr<'_>, name: &str) -> CheckResult {
         if is_filter(&self.environment.empty_state(), name) || self.is_guarded(name) {
             return Ok(());
         }
@@ -525,7 +514,7 @@ impl<'a> Analyzer<'a> {
     }
 
     /// Checks the name of the filter or test that `filter` applies to each item, as in `map('trim')`.
-    fn check_item_operation(&self, filter: &ast::Filter<'a>) -> Result<(), TemplateCheckError> {
+    fn check_item_operation(&self, filter: &ast::Filter<'a>) -> CheckResult {
         let position = usize::from(matches!(filter.name, "selectattr" | "rejectattr"));
         let Some(CallArg::Pos(argument @ Expr::Const(name))) = filter.args.get(position) else {
             return Ok(());
@@ -539,11 +528,7 @@ impl<'a> Analyzer<'a> {
         }
     }
 
-    fn eval_binary_op(
-        &self,
-        operation: &ast::BinOp<'a>,
-        scope: &Scope<'a>,
-    ) -> Result<AbstractValue, TemplateCheckError> {
+    fn eval_binary_op(&self, operation: &ast::BinOp<'a>, scope: &Scope<'a>) -> CheckResult<AbstractValue> {
         let left = self.eval_rejecting_undefined(&operation.left, scope)?;
         let source = match operation.op {
             // The right side may not be evaluated.
@@ -555,26 +540,18 @@ impl<'a> Analyzer<'a> {
             BinOpKind::Div => "a / b",
             BinOpKind::FloorDiv => "a // b",
             BinOpKind::Mul => "a * b",
-            BinOpKind::Concat => {
-                return self
-                    .eval_rejecting_undefined(&operation.right, scope)
-                    .map(|_| AbstractValue::AnyString);
-            }
             _ => {
-                return self
-                    .eval_rejecting_undefined(&operation.right, scope)
-                    .map(|_| AbstractValue::Unknown);
+                self.eval_rejecting_undefined(&operation.right, scope)?;
+                let is_concat = matches!(operation.op, BinOpKind::Concat);
+                return Ok(if is_concat { AbstractValue::AnyString } else { AbstractValue::Unknown });
             }
         };
         let right = self.eval_rejecting_undefined(&operation.right, scope)?;
         // Substitute an empty string for an unknown string. Whether an operator accepts a string depends only
         // on its type, so any string reveals the same errors.
-        let sample = |inferred: &AbstractValue| {
-            if matches!(inferred, AbstractValue::AnyString) {
-                Some(Value::from(""))
-            } else {
-                inferred.known_value()
-            }
+        let sample = |inferred: &AbstractValue| match inferred {
+            AbstractValue::AnyString => Some(Value::from("")),
+            _ => inferred.known_value(),
         };
         let (Some(a), Some(b)) = (sample(&left), sample(&right)) else { return Ok(AbstractValue::Unknown) };
         if !self.try_spend_const_eval_budget([&a, &b]) {
@@ -599,7 +576,7 @@ impl<'a> Analyzer<'a> {
         expression: &Expr<'a>,
         filter: &ast::Filter<'a>,
         scope: &Scope<'a>,
-    ) -> Result<AbstractValue, TemplateCheckError> {
+    ) -> CheckResult<AbstractValue> {
         let name = filter.name;
         if let ("default" | "d", Some(input)) = (name, &filter.expr) {
             self.guard(input);
@@ -652,11 +629,7 @@ impl<'a> Analyzer<'a> {
         }
     }
 
-    fn eval_call(
-        &self,
-        call: &ast::Call<'a>,
-        scope: &Scope<'a>,
-    ) -> Result<AbstractValue, TemplateCheckError> {
+    fn eval_call(&self, call: &ast::Call<'a>, scope: &Scope<'a>) -> CheckResult<AbstractValue> {
         let arguments = self.eval_arguments(&call.args, scope)?;
         match &call.expr {
             Expr::Var(function) => match (scope.get(function.id), arguments) {
@@ -696,7 +669,7 @@ impl<'a> Analyzer<'a> {
         &self,
         arguments: &[CallArg<'a>],
         scope: &Scope<'a>,
-    ) -> Result<Option<Vec<Value>>, TemplateCheckError> {
+    ) -> CheckResult<Option<Vec<Value>>> {
         let mut positional = Vec::new();
         let mut named = Vec::new();
         for argument in arguments {

@@ -59,7 +59,7 @@ impl Validator {
         let text = &*decode_config_file(bytes)?;
         check_nesting(text).map_err(|error| {
             let problem = Problem::new(error.to_string(), "close the brackets that are open at this line");
-            invalid_config(vec![Problem { line: Some(error.line), ..problem }])
+            invalid_config(Some(error.line), problem)
         })?;
         let mut value = match yaml::parse(text) {
             Ok(value) => value,
@@ -67,7 +67,7 @@ impl Validator {
                 return Err(match yaml::parse_lenient(text) {
                     // The strict parse failed on a duplicate key. Report it together with all other errors.
                     Ok(value) => diagnose::diagnose_undecodable(schema, text, &value, admin),
-                    Err(_) => invalid_config(vec![syntax_problem(&error)]),
+                    Err(_) => syntax_error(&error),
                 });
             }
         };
@@ -78,9 +78,7 @@ impl Validator {
                 "apply it with kubectl, or keep only the contents of its spec and replace Services with \
                  addresses or DNS names",
             );
-            let mut problems = vec![problem];
-            LineIndex::parse(text).assign_lines(&mut problems);
-            return Err(invalid_config(problems));
+            return Err(invalid_config(LineIndex::parse(text).find_line("spec"), problem));
         }
         let mut findings = schema_check::SchemaFindings::check(schema, text, &value);
         if !findings.unknown_fields.is_empty() {
@@ -158,11 +156,9 @@ fn warn_about_empty_features(config: Value) -> Vec<Problem> {
 }
 
 fn decode_config_file(bytes: &[u8]) -> Result<String, InvalidConfig> {
-    let file_error =
-        |message: String, remedy: &str| invalid_config(vec![Problem::for_field("", message, remedy)]);
     if bytes.len() > MAX_CONFIG_BYTES {
         let message = format!("the file has {} bytes, but the limit is {MAX_CONFIG_BYTES}", bytes.len());
-        return Err(file_error(message, "make it smaller"));
+        return Err(invalid_config(None, Problem::new(message, "make it smaller")));
     }
     let mut bytes = bytes.to_vec();
     // A tool that adds a final newline to a UTF-16 file from PowerShell writes only the first of its two bytes.
@@ -174,28 +170,23 @@ fn decode_config_file(bytes: &[u8]) -> Result<String, InvalidConfig> {
     if is_malformed {
         let line = text.lines().position(|line| line.contains(char::REPLACEMENT_CHARACTER));
         let problem = Problem::new(format!("the file is not {}", encoding.name()), "save it as UTF-8");
-        return Err(invalid_config(vec![Problem { line: line.map(|index| index + 1), ..problem }]));
+        return Err(invalid_config(line.map(|index| index + 1), problem));
     }
     if text.trim().is_empty() {
-        return Err(file_error(
-            "the file is empty".to_owned(),
-            "add at least one listener under http, tcp or udp",
-        ));
+        let problem = Problem::new("the file is empty", "add at least one listener under http, tcp or udp");
+        return Err(invalid_config(None, problem));
     }
     Ok(text.into_owned())
 }
 
-fn syntax_problem(error: &serde_yaml::Error) -> Problem {
-    Problem {
-        line: error.location().map(|location| location.line()),
-        path: String::new(),
-        message: format!("invalid YAML: {error}"),
-        remedy: "check the indentation, colons and brackets on this line and the previous one".to_owned(),
-    }
+fn syntax_error(error: &serde_yaml::Error) -> InvalidConfig {
+    let remedy = "check the indentation, colons and brackets on this line and the previous one";
+    let problem = Problem::new(format!("invalid YAML: {error}"), remedy);
+    invalid_config(error.location().map(|location| location.line()), problem)
 }
 
-fn invalid_config(problems: Vec<Problem>) -> InvalidConfig {
-    InvalidConfig { problems, warnings: Vec::new() }
+fn invalid_config(line: Option<usize>, problem: Problem) -> InvalidConfig {
+    InvalidConfig { problems: vec![Problem { line, ..problem }], warnings: Vec::new() }
 }
 
 #[cfg(test)]
