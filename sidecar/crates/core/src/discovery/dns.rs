@@ -104,7 +104,7 @@ pub(super) async fn watch_dns_name(
             () = time::sleep(delay) => unreachable_backoff = MIN_TTL,
             () = changed => {}
             () = async {
-                publisher.wait_until_backends_unreachable().await;
+                publisher.source.wait_until_backends_unreachable().await;
                 sleep_until(queried_at + unreachable_backoff).await;
             } => unreachable_backoff = (unreachable_backoff * 2).min(MAX_UNREACHABLE_BACKOFF),
         }

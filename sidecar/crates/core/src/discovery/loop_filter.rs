@@ -9,7 +9,7 @@ use sidecar_net::ListenerEndpoint;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
-use super::{BackendSetReceiver, addresses::ListenerMap, loops::ListenerGraph};
+use super::{BackendSetReceiver, addresses::ListenerMap, loops::ListenerGraph, send_if_changed};
 use crate::balance::{BackendSet, Endpoint};
 
 /// Removes looping backends from the sets of all listeners. Clones share their state.
@@ -85,13 +85,7 @@ impl LoopFilter {
                 let filtered;
                 (filtered, targets_listeners) =
                     registration.remove_loops(&listener, &discovered.borrow_and_update());
-                sender.send_if_modified(|current| {
-                    let modified = !Arc::ptr_eq(current, &filtered) && **current != *filtered;
-                    if modified {
-                        *current = filtered;
-                    }
-                    modified
-                });
+                send_if_changed(&sender, filtered);
             }
         });
         backends

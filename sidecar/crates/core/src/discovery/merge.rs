@@ -6,8 +6,8 @@ use futures::future::select_all;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
-use super::{BackendSetReceiver, SourceSubscription};
-use crate::balance::{BackendSet, Endpoint, SourceHandle};
+use super::{BackendSetReceiver, SourceSubscription, send_if_changed};
+use crate::balance::{BackendSet, Endpoint};
 
 /// Publishes the merged set until all receivers are dropped. Each subscription is paired with its weight.
 /// `base` is an empty set with the settings of the merged one.
@@ -17,39 +17,27 @@ pub(super) fn spawn_merger(
     base: BackendSet,
     tasks: &TaskTracker,
 ) -> BackendSetReceiver {
-    let source = |(subscription, weight): &(Arc<SourceSubscription>, u32)| MergeInput {
-        source: subscription.source.clone(),
-        service: subscription.service.clone(),
-        weight: *weight,
+    let source = |(subscription, weight): (Arc<SourceSubscription>, u32)| MergeInput {
         backends: subscription.backends.clone(),
+        subscription,
+        weight,
     };
-    let mut sources: Vec<MergeInput> = subscriptions.iter().map(source).collect();
+    let mut sources: Vec<MergeInput> = subscriptions.into_iter().map(source).collect();
     let (sender, backends) = watch::channel(Arc::new(merge(&static_sets, &mut sources, &base)));
     if sources.is_empty() {
         return backends;
     }
     tasks.spawn(async move {
-        // Holding the subscriptions keeps their tasks alive.
-        let _subscriptions = subscriptions;
         loop {
-            let stopped = {
-                let changes = sources.iter_mut().map(|source| Box::pin(source.backends.changed()));
-                tokio::select! {
-                    (change, _, _) = select_all(changes) => change.is_err(),
-                    () = sender.closed() => true,
-                }
+            let changes = sources.iter_mut().map(|source| Box::pin(source.backends.changed()));
+            let stopped = tokio::select! {
+                (change, _, _) = select_all(changes) => change.is_err(),
+                () = sender.closed() => true,
             };
             if stopped {
                 return;
             }
-            let merged = merge(&static_sets, &mut sources, &base);
-            sender.send_if_modified(|current| {
-                let modified = **current != merged;
-                if modified {
-                    *current = Arc::new(merged);
-                }
-                modified
-            });
+            send_if_changed(&sender, Arc::new(merge(&static_sets, &mut sources, &base)));
         }
     });
     backends
@@ -57,8 +45,8 @@ pub(super) fn spawn_merger(
 
 /// One discovery source of a site, with the weight that the site gives it.
 struct MergeInput {
-    source: SourceHandle,
-    service: Option<Arc<str>>,
+    /// Holding the subscription keeps its task alive.
+    subscription: Arc<SourceSubscription>,
     weight: u32,
     backends: BackendSetReceiver,
 }
@@ -68,11 +56,11 @@ fn merge(static_sets: &[BackendSet], sources: &mut [MergeInput], base: &BackendS
     for set in static_sets {
         append_set(&mut merged, set, Endpoint::clone);
     }
-    for MergeInput { source, service, weight, backends } in sources {
-        merged.sources.push(source.clone());
+    for MergeInput { subscription, weight, backends } in sources {
+        merged.sources.push(subscription.source.clone());
         let map_endpoint = |endpoint: &Endpoint| Endpoint {
-            host: Some(Arc::clone(&source.host)),
-            service: service.clone(),
+            host: Some(Arc::clone(&subscription.source.host)),
+            service: subscription.service.clone(),
             // Multiply, to preserve the relative weights of DNS records.
             weight: endpoint.weight.saturating_mul(*weight),
             ..endpoint.clone()

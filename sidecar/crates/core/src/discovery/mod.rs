@@ -246,7 +246,7 @@ impl Discovery {
         let stop = self.shutdown.child_token();
         let (outage_sender, outage) = watch::channel(None);
         let resolver = self.resolver.clone();
-        let task = match source_key.clone() {
+        match source_key.clone() {
             SourceKey::Service(service) => {
                 let cluster = self.cluster.clone();
                 let locality = self.locality.clone();
@@ -254,22 +254,16 @@ impl Discovery {
                 self.tasks.spawn(stop.clone().run_until_cancelled_owned(async move {
                     let fallback =
                         service::ServiceFallback::new(&service, resolver.as_ref(), &publisher, outage_sender);
-                    let (cluster, service, locality, publisher, fallback) =
-                        (&*cluster, &service, &locality, &publisher, &fallback);
+                    let watch = service::ServiceWatch {
+                        cluster: &cluster,
+                        service: &service,
+                        locality: &locality,
+                        publisher: &publisher,
+                        fallback: &fallback,
+                    };
                     match &tunnels {
-                        Some(tunnels) => {
-                            service::ServiceLookup {
-                                tunnels,
-                                cluster,
-                                service,
-                                locality,
-                                publisher,
-                                fallback,
-                            }
-                            .run()
-                            .await
-                        }
-                        None => service::watch_service(cluster, service, locality, publisher, fallback).await,
+                        Some(tunnels) => service::ServiceLookup { tunnels, watch }.run().await,
+                        None => service::watch_service(watch).await,
                     }
                 }))
             }
@@ -277,7 +271,6 @@ impl Discovery {
                 dns::watch_dns_name(resolver.as_ref(), &dns, &publisher).await;
             })),
         };
-        drop(task);
         let service = match source_key {
             SourceKey::Service(ServiceBackend { namespace, name, .. }) => {
                 Some(format!("{namespace}/{name}").into())
@@ -351,14 +344,7 @@ impl BackendSetPublisher {
         let unavailable = if endpoints.is_empty() { vec![reason()] } else { Vec::new() };
         let set =
             BackendSet { endpoints, unavailable_sources: unavailable, synced: true, ..BackendSet::default() };
-        let changed = self.sender.send_if_modified(|current| {
-            let modified = **current != set;
-            if modified {
-                *current = Arc::new(set);
-            }
-            modified
-        });
-        if changed {
+        if send_if_changed(&self.sender, Arc::new(set)) {
             let set = self.sender.borrow().clone();
             tracing::info!(
                 source = self.persisted_set_key,
@@ -393,14 +379,20 @@ impl BackendSetPublisher {
         });
     }
 
-    /// Waits until some listener cannot reach any of the source's backends.
-    async fn wait_until_backends_unreachable(&self) {
-        self.source.wait_until_backends_unreachable().await;
-    }
-
     fn endpoints(&self) -> Vec<Endpoint> {
         self.sender.borrow().endpoints.clone()
     }
+}
+
+/// Publishes `set` unless it equals the current one. Returns `true` if it did.
+fn send_if_changed(sender: &watch::Sender<Arc<BackendSet>>, set: Arc<BackendSet>) -> bool {
+    sender.send_if_modified(|current| {
+        let modified = !Arc::ptr_eq(current, &set) && **current != *set;
+        if modified {
+            *current = set;
+        }
+        modified
+    })
 }
 
 fn unavailable_set(reason: UnavailableSource) -> BackendSet {

@@ -65,7 +65,7 @@ impl<'a> ServiceFallback<'a> {
     /// Waits until the Service has no reachable endpoint.
     pub(super) async fn wait_until_no_reachable_endpoint(&self) {
         if !self.publisher.endpoints().is_empty() {
-            self.publisher.wait_until_backends_unreachable().await;
+            self.publisher.source.wait_until_backends_unreachable().await;
         }
     }
 

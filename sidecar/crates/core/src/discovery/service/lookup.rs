@@ -3,18 +3,11 @@
 
 use std::{ops::Range, time::Duration};
 
-use crds::{
-    config::ServiceBackend,
-    mesh::lookup::{LookupAnswer, LookupKey},
-};
+use crds::mesh::lookup::{LookupAnswer, LookupKey};
 use sidecar_net::mesh::{Lookup, Subscription, TunnelClient};
 use tokio::time::timeout;
 
-use super::{ServiceFallback, publish_merged, slices, watch_service};
-use crate::{
-    discovery::{BackendSetPublisher, Locality},
-    kubernetes::Cluster,
-};
+use super::{ServiceWatch, publish_merged, slices, watch_service};
 
 /// How long working endpoints are kept without the operator. It covers a restart, and spreads the load on the
 /// API server.
@@ -24,21 +17,18 @@ const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 /// This many pods of a Service are looked up in advance, so that they are known in an outage.
 const MAX_PREFETCHED_PODS: usize = 32;
 
-/// The source of one Service port's backends.
+/// A watch that asks the operator first.
 pub(in crate::discovery) struct ServiceLookup<'a> {
     pub(in crate::discovery) tunnels: &'a TunnelClient,
-    pub(in crate::discovery) cluster: &'a Cluster,
-    pub(in crate::discovery) service: &'a ServiceBackend,
-    pub(in crate::discovery) locality: &'a Locality,
-    pub(in crate::discovery) publisher: &'a BackendSetPublisher,
-    pub(in crate::discovery) fallback: &'a ServiceFallback<'a>,
+    pub(in crate::discovery) watch: ServiceWatch<'a>,
 }
 
 impl ServiceLookup<'_> {
     /// Publishes the backends until the future is dropped.
     pub(in crate::discovery) async fn run(&self) {
+        let ServiceWatch { service, fallback, .. } = self.watch;
         let lookups = self.tunnels.lookups();
-        let key = LookupKey::Endpoints(format!("{}/{}", self.service.namespace, self.service.name));
+        let key = LookupKey::Endpoints(format!("{}/{}", service.namespace, service.name));
         let mut subscription = lookups.subscribe(key.clone());
         lookups.get(key).await;
         let mut changes = lookups.changes();
@@ -51,7 +41,7 @@ impl ServiceLookup<'_> {
                     && matches!(subscription.borrow().current_answer(), Some(LookupAnswer::Endpoints(_)))
             };
             if is_usable() {
-                self.fallback.record_recovery();
+                fallback.record_recovery();
                 while is_usable() && !has_changed() && changes.changed().await.is_ok() {}
                 continue;
             }
@@ -63,7 +53,7 @@ impl ServiceLookup<'_> {
     }
 
     async fn run_without_operator(&self, last: &Lookup) {
-        let Self { tunnels, cluster, service, locality, publisher, fallback } = self;
+        let Self { tunnels, watch: ServiceWatch { service, fallback, .. } } = self;
         if !tunnels.lookups().is_up_to_date() || !last.is_current {
             let grace_period = Duration::from_millis(fastrand::u64(GRACE_PERIOD_MILLIS));
             let _ = timeout(grace_period, fallback.wait_until_no_reachable_endpoint()).await;
@@ -77,15 +67,16 @@ impl ServiceLookup<'_> {
                 None => drop(self.publish(last)),
             }
         };
-        tokio::join!(without_api_server, watch_service(cluster, service, locality, publisher, fallback));
+        tokio::join!(without_api_server, watch_service(self.watch));
     }
 
     /// Publishes the endpoints in an answer, and returns the subscriptions to their pods.
     fn publish(&self, lookup: &Lookup) -> Vec<Subscription> {
         let Some(LookupAnswer::Endpoints(all)) = lookup.answer() else { return Vec::new() };
-        let extract = |slice| slices::extract_endpoints(slice, self.service, self.locality);
+        let ServiceWatch { service, locality, publisher, .. } = self.watch;
+        let extract = |slice| slices::extract_endpoints(slice, service, locality);
         let parts: Vec<_> = all.values().flatten().map(extract).collect();
-        publish_merged(self.service, parts.iter(), &self.publisher.without_persistence());
+        publish_merged(service, parts.iter(), &publisher.without_persistence());
         let addresses =
             parts.iter().flat_map(|part| &part.endpoints).filter_map(|endpoint| endpoint.address.ip());
         let lookups = self.tunnels.lookups();

@@ -45,30 +45,29 @@ pub struct ServiceEndpoints {
     port_names: Vec<String>,
 }
 
-/// Publishes a Service's backends until the future is dropped. `locality` is the location of this process.
-pub(super) async fn watch_service(
-    cluster: &Cluster,
-    service: &ServiceBackend,
-    locality: &Locality,
-    publisher: &BackendSetPublisher,
-    fallback: &ServiceFallback<'_>,
-) {
-    watch_slices(cluster, service, locality, publisher, fallback).await;
+/// The source of one Service port's backends.
+#[derive(Clone, Copy)]
+pub(super) struct ServiceWatch<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) service: &'a ServiceBackend,
+    /// The location of this process.
+    pub(super) locality: &'a Locality,
+    pub(super) publisher: &'a BackendSetPublisher,
+    pub(super) fallback: &'a ServiceFallback<'a>,
+}
+
+/// Publishes a Service's backends until the future is dropped.
+pub(super) async fn watch_service(watch: ServiceWatch<'_>) {
+    watch_slices(watch).await;
     tracing::warn!(
-        service = display_name(service),
+        service = display_name(watch.service),
         "this cluster has no EndpointSlice API; falling back to Endpoints, which list at most 1000 addresses"
     );
-    watch_endpoints(cluster, service, publisher, fallback).await;
+    watch_endpoints(watch).await;
 }
 
 /// Returns only if the cluster has no EndpointSlice API.
-async fn watch_slices(
-    cluster: &Cluster,
-    service: &ServiceBackend,
-    locality: &Locality,
-    publisher: &BackendSetPublisher,
-    fallback: &ServiceFallback<'_>,
-) {
+async fn watch_slices(ServiceWatch { cluster, service, locality, publisher, fallback }: ServiceWatch<'_>) {
     let watch_config = watcher::Config::default().labels(&format!("{SERVICE_NAME_LABEL}={}", service.name));
     let api = |client| Api::<EndpointSlice>::namespaced(client, &service.namespace);
     let description = format!("EndpointSlices of {}", display_name(service));
@@ -82,7 +81,7 @@ async fn watch_slices(
     loop {
         let event = tokio::select! {
             event = events.next() => event,
-            () = publisher.wait_until_backends_unreachable(), if events.is_relay_unreachable() => {
+            () = publisher.source.wait_until_backends_unreachable(), if events.is_relay_unreachable() => {
                 events.fall_back_to_api_server();
                 continue;
             }
@@ -114,21 +113,14 @@ async fn watch_slices(
                 {
                     return;
                 }
-                publisher.publish_error(unavailable_service(
-                    service,
-                    format!("failed to read EndpointSlices: {}", error.message),
-                ));
+                let message = format!("failed to read EndpointSlices: {}", error.message);
+                publisher.publish_error(unavailable_service(service, message));
             }
         }
     }
 }
 
-async fn watch_endpoints(
-    cluster: &Cluster,
-    service: &ServiceBackend,
-    publisher: &BackendSetPublisher,
-    fallback: &ServiceFallback<'_>,
-) {
+async fn watch_endpoints(ServiceWatch { cluster, service, publisher, fallback, .. }: ServiceWatch<'_>) {
     let watch_config = watcher::Config::default().fields(&format!("metadata.name={}", service.name));
     let api = |client| Api::<Endpoints>::namespaced(client, &service.namespace);
     let description = format!("Endpoints of {}", display_name(service));
@@ -142,10 +134,8 @@ async fn watch_endpoints(
                 publish_merged(service, parts.values(), publisher);
             }
             WatchUpdate::WatchError(error) => {
-                publisher.publish_error(unavailable_service(
-                    service,
-                    format!("failed to read Endpoints: {}", error.message),
-                ));
+                let message = format!("failed to read Endpoints: {}", error.message);
+                publisher.publish_error(unavailable_service(service, message));
             }
         }
     }
@@ -165,46 +155,37 @@ fn publish_merged<'a>(
         merged.other_node_count += part.other_node_count;
         merged.port_names.extend_from_slice(&part.port_names);
     }
-    let ServiceEndpoints {
-        endpoints,
-        not_ready_count: not_ready,
-        other_node_count: on_other_nodes,
-        port_names: mut ports,
-    } = merged;
-    publisher.publish(endpoints, || {
-        ports.sort();
-        ports.dedup();
-        let (message, fix) = explain_no_backends(service, objects, (not_ready, on_other_nodes), &ports);
+    publisher.publish(std::mem::take(&mut merged.endpoints), || {
+        let (message, fix) = explain_no_backends(service, objects, merged);
         UnavailableSource { fix: Some(fix), ..unavailable_service(service, message) }
     });
 }
 
-/// Returns why a Service has no backends, and the remedy. `excluded` holds the numbers of endpoints that are not
-/// ready and that are on other nodes.
+/// Returns why a Service has no backends, and the remedy.
 fn explain_no_backends(
     service: &ServiceBackend,
     object_count: usize,
-    excluded: (usize, usize),
-    ports: &[String],
+    merged: ServiceEndpoints,
 ) -> (String, &'static str) {
-    let (not_ready, on_other_nodes) = excluded;
+    let ServiceEndpoints { not_ready_count, other_node_count, mut port_names, .. } = merged;
     if object_count == 0 {
         let fix = "create the Service, give it a selector, or correct its name";
         return ("no EndpointSlices found".to_owned(), fix);
     }
-    if on_other_nodes > 0 {
-        return (
-            format!(
-                "all {on_other_nodes} serving pods are on other nodes and internalTrafficPolicy is Local"
-            ),
-            "run a pod on each node, or set the policy to Cluster",
+    if other_node_count > 0 {
+        let message = format!(
+            "all {other_node_count} serving pods are on other nodes and internalTrafficPolicy is Local"
         );
+        return (message, "run a pod on each node, or set the policy to Cluster");
     }
-    if not_ready > 0 {
-        return (format!("none of its {not_ready} pods is ready"), "check their readiness probes and logs");
+    if not_ready_count > 0 {
+        let message = format!("none of its {not_ready_count} pods is ready");
+        return (message, "check their readiness probes and logs");
     }
-    if !ports.is_empty() && !ports.contains(&service.port_name) {
-        return (format!("no port named {:?}, only {ports:?}", service.port_name), "correct the port");
+    port_names.sort();
+    port_names.dedup();
+    if !port_names.is_empty() && !port_names.contains(&service.port_name) {
+        return (format!("no port named {:?}, only {port_names:?}", service.port_name), "correct the port");
     }
     ("no pods found".to_owned(), "check the Service's selector and whether the Deployment is scaled to zero")
 }

@@ -44,10 +44,16 @@ pub fn extract_endpoints(
         };
         let zones = endpoint.hints.iter().flat_map(|hints| hints.for_zones.iter().flatten());
         let nodes = endpoint.hints.iter().flat_map(|hints| hints.for_nodes.iter().flatten());
-        let conditions = endpoint.conditions.as_ref();
+        let EndpointConditions { ready, serving, terminating } =
+            endpoint.conditions.clone().unwrap_or_default();
+        // As in kube-proxy, `ready` and `serving` default to true and `terminating` to false. A ready endpoint
+        // counts as ready even while it is terminating. A Service with `publishNotReadyAddresses` relies on this.
+        let is_ready = ready != Some(false);
+        let is_draining = !is_ready && serving != Some(false) && terminating == Some(true);
         let backend = Endpoint {
-            is_pod_ready: conditions.and_then(|conditions| conditions.serving) == Some(true),
-            is_pod_terminating: conditions.and_then(|conditions| conditions.terminating) == Some(true),
+            terminating: is_draining,
+            is_pod_ready: serving == Some(true),
+            is_pod_terminating: terminating == Some(true),
             zone_proximity: proximity(zone, endpoint.zone.as_deref()),
             zone_name: endpoint.zone.as_deref().map(Arc::from),
             zone_hint: proximity(zone, zones.map(|zone| zone.name.as_str())),
@@ -58,17 +64,12 @@ pub fn extract_endpoints(
         };
         // An endpoint without a node name does not count as local.
         let is_on_other_node = node.is_some() && endpoint.node_name.as_deref() != node;
-        match readiness(conditions) {
-            EndpointReadiness::Ready | EndpointReadiness::Draining
-                if service.node_local && is_on_other_node =>
-            {
-                extracted.other_node_count += 1
-            }
-            EndpointReadiness::Ready => extracted.endpoints.push(backend),
-            EndpointReadiness::Draining => {
-                extracted.endpoints.push(Endpoint { terminating: true, ..backend })
-            }
-            EndpointReadiness::NotReady => extracted.not_ready_count += 1,
+        if !is_ready && !is_draining {
+            extracted.not_ready_count += 1;
+        } else if service.node_local && is_on_other_node {
+            extracted.other_node_count += 1;
+        } else {
+            extracted.endpoints.push(backend);
         }
     }
     extracted
@@ -78,38 +79,8 @@ pub fn extract_endpoints(
 /// empty or `local` is `None`.
 fn proximity<'a>(local: Option<&str>, names: impl IntoIterator<Item = &'a str>) -> Proximity {
     let mut names = names.into_iter().peekable();
-    match local {
-        Some(local) if names.peek().is_some() => {
-            if names.any(|name| name == local) {
-                Proximity::Local
-            } else {
-                Proximity::Remote
-            }
-        }
-        _ => Proximity::Unknown,
-    }
-}
-
-enum EndpointReadiness {
-    Ready,
-    /// Terminating but still serving.
-    Draining,
-    NotReady,
-}
-
-/// Classifies an endpoint by its conditions. As in kube-proxy, `ready` and `serving` default to true and
-/// `terminating` to false.
-fn readiness(conditions: Option<&EndpointConditions>) -> EndpointReadiness {
-    let ready = conditions.and_then(|conditions| conditions.ready).unwrap_or(true);
-    let serving = conditions.and_then(|conditions| conditions.serving).unwrap_or(true);
-    let terminating = conditions.and_then(|conditions| conditions.terminating).unwrap_or(false);
-    match (ready, serving, terminating) {
-        // A ready endpoint counts as ready even while it is terminating. A Service with
-        // `publishNotReadyAddresses` relies on this.
-        (true, _, _) => EndpointReadiness::Ready,
-        (false, true, true) => EndpointReadiness::Draining,
-        _ => EndpointReadiness::NotReady,
-    }
+    let Some(local) = local.filter(|_| names.peek().is_some()) else { return Proximity::Unknown };
+    if names.any(|name| name == local) { Proximity::Local } else { Proximity::Remote }
 }
 
 fn matches_service_port(port: &EndpointPort, service: &ServiceBackend) -> bool {
