@@ -221,17 +221,15 @@ impl<'a> AcmeClient<'a> {
     ) -> Result<Option<((i64, i64), Option<i64>)>, AcmeError> {
         let Some(base) = &self.directory.renewal_info else { return Ok(None) };
         let Ok(id) = CertificateIdentifier::try_from(&certificate.leaf_der) else { return Ok(None) };
-        let url = format!("{}/{id}", base.trim_end_matches('/')).parse();
-        let url =
-            url.map_err(|error: crds::units::ValueError| self.to_acme_error(Error::Other(error.into())))?;
+        let url = format!("{}/{id}", base.trim_end_matches('/')).parse::<HttpUrl>();
+        let url = url.map_err(|error| self.to_acme_error(Error::Other(error.into())))?;
         let info: RenewalInfo =
             self.transport.fetch_json(&url).await.map_err(|error| self.to_acme_error(error))?;
         let seconds = |text: &str| text.parse().map(jiff::Timestamp::as_second);
         let window = seconds(&info.suggested_window.start)
             .and_then(|start| Ok((start, seconds(&info.suggested_window.end)?)))
             .map_err(|error| self.to_acme_error(Error::Other(error.into())))?;
-        let retry_after = self.transport.last_response_metadata().retry_after;
-        Ok(Some((window, retry_after.and_then(|after| i64::try_from(after.as_secs()).ok()))))
+        Ok(Some((window, self.retry_after().and_then(|after| i64::try_from(after.as_secs()).ok()))))
     }
 }
 

@@ -130,16 +130,9 @@ pub(super) fn describe_api_error(api_error: &AcmeProblem) -> String {
 
 /// Describes the error if it reports a failed challenge validation (RFC 8555, section 6.7).
 pub(super) fn validation_failure_reason(error: &instant_acme::Error) -> Option<String> {
-    match error {
-        instant_acme::Error::Api(api_error) => {
-            let is_validation_error = matches!(
-                error_type(api_error),
-                "connection" | "dns" | "incorrectResponse" | "tls" | "unauthorized"
-            );
-            is_validation_error.then(|| describe_api_error(api_error))
-        }
-        _ => None,
-    }
+    let instant_acme::Error::Api(api_error) = error else { return None };
+    matches!(error_type(api_error), "connection" | "dns" | "incorrectResponse" | "tls" | "unauthorized")
+        .then(|| describe_api_error(api_error))
 }
 
 fn remedy_for_api_error(api_error: &AcmeProblem) -> &'static str {

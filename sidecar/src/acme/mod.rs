@@ -256,12 +256,8 @@ impl CertificateManager {
         // If another sidecar on this machine holds the lock, keep reporting the last known problem.
         let Some(LockedHostState { certificate, mut history, lock: _lock }) = storage.lock_and_load().await?
         else {
-            return Ok(self
-                .0
-                .status_by_host
-                .lock()
-                .get(host.name.as_str())
-                .and_then(|status| status.problem.clone()));
+            let statuses = self.0.status_by_host.lock();
+            return Ok(statuses.get(host.name.as_str()).and_then(|status| status.problem.clone()));
         };
         let directories = || host.settings.directories();
         let has_other_issuer =
@@ -291,7 +287,11 @@ impl CertificateManager {
                 return Ok(None);
             }
             let renewal = history.renewal_time(certificate.validity, renewal_jitter(certificate));
-            if let Some((error, next)) = detect_replacement_by_other_ca(host, &history, renewal) {
+            // Sidecars that share a state directory but use different CAs keep replacing each other's certificate.
+            let reorder_time = |url| history.reorder_time_after_replacement(&url, renewal, now());
+            if has_other_issuer && let Some(next) = directories().find_map(reorder_time) {
+                let remedy = "configure the same directory on all sidecars that share the stateDirectory";
+                let error = Problem::new("another CA has replaced the certificate", remedy);
                 return Ok(Some(storage.append_retry_hints(error, next, has_other_issuer)));
             }
         }
@@ -454,26 +454,6 @@ async fn record_settings(host: &ManagedHost, history: &mut OrderHistory) {
     if let Ok(current) = spawn_blocking(move || fingerprint(&settings, &public_addresses)).await {
         host.settings.directories().for_each(|url| history.record_settings(&url, &current));
     }
-}
-
-/// Detects sidecars that share a state directory but use different CAs, and so keep replacing each other's
-/// certificate. Returns a problem and the earliest time for the next order, or `None` if there is no
-/// conflict.
-fn detect_replacement_by_other_ca(
-    host: &ManagedHost,
-    history: &OrderHistory,
-    renewal_time: i64,
-) -> Option<(Problem, i64)> {
-    let mut directories = host.settings.directories();
-    if directories.any(|url| history.is_current_issuer(&url)) {
-        return None;
-    }
-    let mut conflicts = host
-        .settings
-        .directories()
-        .filter_map(|url| history.reorder_time_after_replacement(&url, renewal_time, now()));
-    let remedy = "configure the same directory on all sidecars that share the stateDirectory";
-    Some((Problem::new("another CA has replaced the certificate", remedy), conflicts.next()?))
 }
 
 fn is_valid_for_host(certificate: &IssuedCertificate, host: &DnsName) -> bool {

@@ -48,21 +48,22 @@ impl AcmeTransport {
 
     /// Fetches a JSON document with an unauthenticated GET.
     pub(super) async fn fetch_json<T: DeserializeOwned>(&self, url: &HttpUrl) -> Result<T, Error> {
-        let spec = RequestSpec {
-            method: Method::GET,
-            headers: HeaderMap::new(),
-            body: Bytes::new(),
-            timeout: REQUEST_TIMEOUT,
-            max_response_bytes: MAX_RESPONSE_BYTES,
-        };
-        let response = self.send(url.clone(), spec).await?;
+        let response = self.send(url.clone(), Method::GET, HeaderMap::new(), Bytes::new()).await?;
         if !response.status().is_success() {
             return Err(Error::Api(serde_json::from_slice(response.body())?));
         }
         Ok(serde_json::from_slice(response.body())?)
     }
 
-    async fn send(&self, url: HttpUrl, spec: RequestSpec) -> Result<Response<Bytes>, Error> {
+    async fn send(
+        &self,
+        url: HttpUrl,
+        method: Method,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, Error> {
+        let max_response_bytes = MAX_RESPONSE_BYTES;
+        let spec = RequestSpec { method, headers, body, timeout: REQUEST_TIMEOUT, max_response_bytes };
         let remote =
             RemoteEndpoint::new(url, Some(Arc::clone(&self.tls)), Arc::clone(&self.dns)).with_proxy();
         let response = remote.send(spec).await.map_err(|error| Error::Other(error.into()))?;
@@ -97,22 +98,11 @@ impl HttpClient for AcmeTransport {
         let transport = self.clone();
         Box::pin(async move {
             let (mut head, body) = request.into_parts();
-            let url: HttpUrl = head
-                .uri
-                .to_string()
-                .parse()
-                .map_err(|error: crds::units::ValueError| Error::Other(error.into()))?;
+            let url = head.uri.to_string().parse::<HttpUrl>().map_err(|error| Error::Other(error.into()))?;
             // The sidecar's HTTP client adds its own `User-Agent`.
             head.headers.remove(header::USER_AGENT);
             let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
-            let spec = RequestSpec {
-                method: head.method,
-                headers: head.headers,
-                body,
-                timeout: REQUEST_TIMEOUT,
-                max_response_bytes: MAX_RESPONSE_BYTES,
-            };
-            Ok(transport.send(url, spec).await?.map(Full::new).into())
+            Ok(transport.send(url, head.method, head.headers, body).await?.map(Full::new).into())
         })
     }
 }

@@ -92,10 +92,7 @@ impl AdminEndpoints {
         }
         let is_known_path = matches!(path, "/" | "/live" | "/ready" | "/metrics" | STATUS_PATH | MESH_PATH);
         if is_known_path && method != Method::GET && method != Method::HEAD {
-            let mut response =
-                text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n".to_owned());
-            response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-            return response;
+            return method_not_allowed("GET, HEAD", "only GET and HEAD are allowed\n");
         }
         if self.local_metrics && caller == AdminCaller::Remote && matches!(path, "/" | "/metrics" | MESH_PATH)
         {
@@ -146,10 +143,7 @@ impl AdminEndpoints {
     fn handle_metrics(&self) -> Response<Full<Bytes>> {
         match self.encode_metrics() {
             Ok(body) => build_response(StatusCode::OK, OPEN_METRICS_CONTENT_TYPE, body),
-            Err(error) => text_response(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                format!("failed to encode metrics: {error}\n"),
-            ),
+            Err(error) => internal_error("encode metrics", error),
         }
     }
 
@@ -170,10 +164,7 @@ impl AdminEndpoints {
                 }
                 response
             }
-            Err(error) => text_response(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                format!("failed to render the status page: {error}\n"),
-            ),
+            Err(error) => internal_error("render the status page", error),
         }
     }
 }
@@ -188,9 +179,7 @@ fn handle_quit(
     caller: AdminCaller,
 ) -> Response<Full<Bytes>> {
     if method != Method::POST {
-        let mut response = text_response(StatusCode::METHOD_NOT_ALLOWED, "only POST is allowed\n".to_owned());
-        response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
-        return response;
+        return method_not_allowed("POST", "only POST is allowed\n");
     }
     if caller != AdminCaller::LocalProcess {
         return text_response(
@@ -205,11 +194,18 @@ fn handle_quit(
 fn json_response(value: &impl Serialize) -> Response<Full<Bytes>> {
     match serde_json::to_string(value) {
         Ok(body) => build_response(StatusCode::OK, JSON_CONTENT_TYPE, body + "\n"),
-        Err(error) => text_response(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            format!("failed to serialize the response: {error}\n"),
-        ),
+        Err(error) => internal_error("serialize the response", error),
     }
+}
+
+fn method_not_allowed(allowed: &'static str, message: &str) -> Response<Full<Bytes>> {
+    let mut response = text_response(StatusCode::METHOD_NOT_ALLOWED, message.to_owned());
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    response
+}
+
+fn internal_error(action: &str, error: impl std::fmt::Display) -> Response<Full<Bytes>> {
+    text_response(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to {action}: {error}\n"))
 }
 
 pub(super) fn text_response(status: StatusCode, body: String) -> Response<Full<Bytes>> {

@@ -10,7 +10,7 @@ use std::{
 
 use crds::config::FileSource;
 use sidecar_core::config::{
-    RuntimeConfig, ValidatedListener, load_strict,
+    ConfigWithWarnings, RuntimeConfig, ValidatedListener, load_strict,
     source::{ConfigUpdate, file},
 };
 
@@ -37,38 +37,29 @@ pub(super) fn check(
         }
     };
     let admin = admin.unwrap_or_else(default_admin_address);
-    match load_strict(&document.bytes, admin) {
-        Ok(loaded) => {
+    let (config, problems, warnings) = match load_strict(&document.bytes, admin) {
+        Ok(ConfigWithWarnings { config, mut warnings }) => {
             let text = String::from_utf8_lossy(&document.bytes);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let mut problems = validate_files(&text, &loaded.config)?;
+            let mut problems = validate_files(&text, &config)?;
             if online && problems.is_empty() {
-                problems = runtime.block_on(stores::check(&text, &loaded.config));
+                problems = runtime.block_on(stores::check(&text, &config));
             }
-            let loops = runtime.block_on(loops::check(&text, &loaded.config, online));
-            for problem in &problems {
-                writeln!(err, "{}", problem.display_in_file(&document.name))?;
-            }
-            for warning in loaded.warnings.iter().chain(&loops) {
-                writeln!(err, "warning: {}", warning.display_in_file(&document.name))?;
-            }
-            if !problems.is_empty() {
-                return Ok(ExitCode::FAILURE);
-            }
-            writeln!(out, "OK: {}", document.name)?;
-            print_summary(&loaded.config, out)?;
-            Ok(ExitCode::SUCCESS)
+            warnings.extend(runtime.block_on(loops::check(&text, &config, online)));
+            (Some(config), problems, warnings)
         }
-        Err(rejected) => {
-            for problem in &rejected.problems {
-                writeln!(err, "{}", problem.display_in_file(&document.name))?;
-            }
-            for warning in &rejected.warnings {
-                writeln!(err, "warning: {}", warning.display_in_file(&document.name))?;
-            }
-            Ok(ExitCode::FAILURE)
-        }
+        Err(rejected) => (None, rejected.problems, rejected.warnings),
+    };
+    for problem in &problems {
+        writeln!(err, "{}", problem.display_in_file(&document.name))?;
     }
+    for warning in &warnings {
+        writeln!(err, "warning: {}", warning.display_in_file(&document.name))?;
+    }
+    let Some(config) = config.filter(|_| problems.is_empty()) else { return Ok(ExitCode::FAILURE) };
+    writeln!(out, "OK: {}", document.name)?;
+    print_summary(&config, out)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 fn print_summary(config: &RuntimeConfig, out: &mut dyn Write) -> io::Result<()> {

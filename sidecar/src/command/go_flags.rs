@@ -39,18 +39,13 @@ pub(super) fn to_clap_syntax(
             rewritten.push(argument);
             continue;
         };
+        let name = flag.canonical_name();
         match (flag.is_boolean(), flag.value) {
-            (true, Some("1" | "t" | "T" | "true" | "True" | "TRUE")) => rewritten.push(flag.canonical_name()),
+            (true, None | Some("1" | "t" | "T" | "true" | "True" | "TRUE")) => rewritten.push(name.into()),
             (true, Some("0" | "f" | "F" | "false" | "False" | "FALSE")) => {}
-            (_, Some(value)) => {
-                let mut with_value = flag.canonical_name();
-                with_value.push("=");
-                with_value.push(value);
-                rewritten.push(with_value);
-            }
-            (true, None) => rewritten.push(flag.canonical_name()),
+            (_, Some(value)) => rewritten.push(format!("{name}={value}").into()),
             (false, None) => {
-                rewritten.push(flag.canonical_name());
+                rewritten.push(name.into());
                 // The next argument is the value, even if it looks like a flag.
                 rewritten.extend(arguments.next());
             }
@@ -90,11 +85,8 @@ impl<'a> ParsedFlag<'a> {
         !matches!(self.arg.get_action(), ArgAction::Set | ArgAction::Append)
     }
 
-    fn canonical_name(&self) -> OsString {
-        match self.arg.get_long() {
-            Some(long) => format!("--{long}").into(),
-            None => OsStr::new(self.spelling).to_owned(),
-        }
+    fn canonical_name(&self) -> String {
+        self.arg.get_long().map_or_else(|| self.spelling.to_owned(), |long| format!("--{long}"))
     }
 }
 

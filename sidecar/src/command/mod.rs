@@ -295,43 +295,34 @@ impl SidecarCommand {
             arguments.remove(1);
             program = SIDELB_PROGRAM_NAME;
         }
-        if program == SIDELB_PROGRAM_NAME {
-            return Ok(Self {
-                action: SidecarSubcommand::L4(StandaloneL4Command::try_parse_from(arguments)?.l4),
-            });
-        }
-        if program == CONF_PROGRAM_NAME {
-            return Ok(Self {
-                action: SidecarSubcommand::Conf(StandaloneConfCommand::try_parse_from(arguments)?.conf),
-            });
-        }
-        if program == MINIO_SIDEKICK_PROGRAM_NAME {
-            let flags =
-                go_flags::to_clap_syntax(arguments.drain(1..), &MinioSidekickCommand::command(), get_env);
-            let sidekick: MinioSidekickCommand =
-                parse_without_env([MINIO_SIDEKICK_PROGRAM_NAME.into()].into_iter().chain(flags).collect())?;
-            return Ok(Self { action: SidecarSubcommand::Balance(Box::new(sidekick.balance)) });
-        }
-        if program == OAUTH2_PROXY_PROGRAM_NAME {
-            let flags =
-                oauth2_proxy::merge_settings(arguments.drain(1..).collect(), &Oauth2ProxyCommand::command())?;
-            let proxy: Oauth2ProxyCommand =
-                parse_without_env([OAUTH2_PROXY_PROGRAM_NAME.into()].into_iter().chain(flags).collect())?;
-            return Ok(Self { action: SidecarSubcommand::Login(Box::new(proxy.login)) });
-        }
-        if arguments.get(1).is_some_and(|action| action == "login") {
-            let flags =
-                oauth2_proxy::merge_settings(arguments.drain(2..).collect(), &Oauth2ProxyCommand::command())?;
-            arguments.extend(flags);
-            return parse_without_env(arguments);
-        }
-        if arguments.get(1).is_some_and(|action| action == "balance") {
-            let flags =
-                go_flags::to_clap_syntax(arguments.drain(2..), &MinioSidekickCommand::command(), get_env);
-            arguments.extend(flags);
-            return parse_without_env(arguments);
-        }
-        Self::try_parse_from(arguments)
+        let balance_flags =
+            |flags| go_flags::to_clap_syntax(flags, &MinioSidekickCommand::command(), get_env);
+        let login_flags = |flags| oauth2_proxy::merge_settings(flags, &Oauth2ProxyCommand::command());
+        let action = match program {
+            SIDELB_PROGRAM_NAME => SidecarSubcommand::L4(StandaloneL4Command::try_parse_from(arguments)?.l4),
+            CONF_PROGRAM_NAME => {
+                SidecarSubcommand::Conf(StandaloneConfCommand::try_parse_from(arguments)?.conf)
+            }
+            MINIO_SIDEKICK_PROGRAM_NAME => {
+                let flags = balance_flags(arguments.split_off(1));
+                let command: MinioSidekickCommand = parse_without_env(vec![program.into()], flags)?;
+                SidecarSubcommand::Balance(Box::new(command.balance))
+            }
+            OAUTH2_PROXY_PROGRAM_NAME => {
+                let flags = login_flags(arguments.split_off(1))?;
+                let command: Oauth2ProxyCommand = parse_without_env(vec![program.into()], flags)?;
+                SidecarSubcommand::Login(Box::new(command.login))
+            }
+            _ => {
+                let flags = match arguments.get(1).and_then(|action| action.to_str()) {
+                    Some("login") => login_flags(arguments.split_off(2))?,
+                    Some("balance") => balance_flags(arguments.split_off(2)),
+                    _ => return Self::try_parse_from(arguments),
+                };
+                return parse_without_env(arguments, flags);
+            }
+        };
+        Ok(Self { action })
     }
 
     fn execute(self) -> anyhow::Result<ExitCode> {
@@ -367,9 +358,10 @@ impl SidecarCommand {
     }
 }
 
-/// Parses `arguments` without reading environment variables, because the caller has already merged them in.
-/// clap's own lookup would treat an empty variable as a value.
-fn parse_without_env<C: Parser>(arguments: Vec<OsString>) -> Result<C, clap::Error> {
+/// Parses `name` and `flags` without reading environment variables, because the caller has already merged them
+/// in. clap's own lookup would treat an empty variable as a value.
+fn parse_without_env<C: Parser>(name: Vec<OsString>, flags: Vec<OsString>) -> Result<C, clap::Error> {
+    let arguments = [name, flags].concat();
     let disable_env = |command: clap::Command| {
         command.mut_args(|arg| if arg.get_env().is_some() { arg.env("") } else { arg })
     };

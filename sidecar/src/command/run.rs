@@ -17,7 +17,7 @@ use sidecar_net::wildcard_address;
 use tokio_util::sync::CancellationToken;
 
 use super::default_admin_address;
-use crate::runtime::{self, ConfigInput, ConfigMapName, PodName, ShutdownMode};
+use crate::runtime::{self, ConfigInput, ObjectName, ShutdownMode};
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
@@ -121,14 +121,10 @@ fn parse_port_names(text: &str) -> Vec<(String, u16)> {
 impl RunArgs {
     pub(super) fn execute(self) -> anyhow::Result<()> {
         log::init(self.log_level, self.log_format);
-        let own_pod = match self.end_with_pod.filter(|name| !name.is_empty()) {
-            Some(name) => Some(PodName { namespace: resolve_namespace(self.namespace.clone())?, name }),
-            None => None,
-        };
-        let config_map = match self.config_map {
-            Some(name) => Some(ConfigMapName { namespace: resolve_namespace(self.namespace.clone())?, name }),
-            None => None,
-        };
+        let in_own_namespace =
+            |name| resolve_namespace(self.namespace.clone()).map(|namespace| ObjectName { namespace, name });
+        let own_pod = self.end_with_pod.filter(|name| !name.is_empty()).map(in_own_namespace).transpose()?;
+        let config_map = self.config_map.map(in_own_namespace).transpose()?;
         let admin_address = self.admin_address.unwrap_or_else(default_admin_address);
         let mesh = self.mesh.map(|capture| MeshOptions {
             capture,

@@ -5,7 +5,7 @@ use std::{io, process::ExitCode, str::FromStr, time::Duration};
 use bytes::Bytes;
 use clap::Args;
 use crds::units::HttpUrl;
-use http::{HeaderMap, Method, Request, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -91,12 +91,6 @@ pub(super) struct ListedKey {
 
 pub(super) struct StoreClient(StoreEndpoint);
 
-struct StoreResponse {
-    status: StatusCode,
-    headers: HeaderMap,
-    body: Bytes,
-}
-
 impl StoreClient {
     pub(super) fn new(address: StoreEndpoint) -> Self {
         Self(address)
@@ -127,7 +121,7 @@ impl StoreClient {
             .uri(format!("/map?k={}{ttl}{database}", percent_encode(key)))
             .header(header::CONTENT_LENGTH, value.len());
         let response = self.send(request, value.into(), REQUEST_TIMEOUT).await?;
-        if response.status.is_success() { Ok(()) } else { Err(response.to_error()) }
+        if response.status().is_success() { Ok(()) } else { Err(rejection(&response)) }
     }
 
     /// Reads a key. If `known_version` is set, long-polls until the value changes or the poll times out.
@@ -148,14 +142,14 @@ impl StoreClient {
             }
         };
         let response = self.send(request, Bytes::new(), response_timeout).await?;
-        match response.status {
+        match response.status() {
             StatusCode::OK => {
-                let version = response.headers.get(header::ETAG).and_then(|tag| tag.to_str().ok());
-                Ok(GetResult::Value { version: version.map(str::to_owned), value: response.body })
+                let version = response.headers().get(header::ETAG).and_then(|tag| tag.to_str().ok());
+                Ok(GetResult::Value { version: version.map(str::to_owned), value: response.into_body() })
             }
             StatusCode::NOT_FOUND => Ok(GetResult::Missing),
             StatusCode::NOT_MODIFIED => Ok(GetResult::Unchanged),
-            _ => Err(response.to_error()),
+            _ => Err(rejection(&response)),
         }
     }
 
@@ -164,10 +158,10 @@ impl StoreClient {
         let request =
             Request::builder().method(Method::DELETE).uri(format!("/map?k={}", percent_encode(key)));
         let response = self.send(request, Bytes::new(), REQUEST_TIMEOUT).await?;
-        match response.status {
+        match response.status() {
             StatusCode::NOT_FOUND => Ok(false),
             status if status.is_success() => Ok(true),
-            _ => Err(response.to_error()),
+            _ => Err(rejection(&response)),
         }
     }
 
@@ -217,7 +211,7 @@ impl StoreClient {
     /// Sends a GET request for `target` and returns the raw JSON body.
     pub(super) async fn fetch_json(&self, target: &str) -> Result<Bytes, StoreClientError> {
         let response = self.send(Request::builder().uri(target), Bytes::new(), REQUEST_TIMEOUT).await?;
-        if response.status.is_success() { Ok(response.body) } else { Err(response.to_error()) }
+        if response.status().is_success() { Ok(response.into_body()) } else { Err(rejection(&response)) }
     }
 
     pub(super) fn parse<T: DeserializeOwned>(&self, json: &[u8]) -> Result<T, StoreClientError> {
@@ -232,7 +226,7 @@ impl StoreClient {
         request: http::request::Builder,
         body: Bytes,
         response_timeout: Duration,
-    ) -> Result<StoreResponse, StoreClientError> {
+    ) -> Result<Response<Bytes>, StoreClientError> {
         let address = self.0.to_string();
         let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
         let connected = timeout(REQUEST_TIMEOUT, self.0.connect()).await.map_err(timed_out).flatten();
@@ -245,12 +239,7 @@ impl StoreClient {
             let request = request.header(header::HOST, host).header(header::CONNECTION, "close");
             let request = request.body(Full::new(body))?;
             let (head, body) = http_client::send(stream, request, MAX_RESPONSE_BYTES).await?.into_parts();
-            let body = body.read().await?;
-            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(StoreResponse {
-                status: head.status,
-                headers: head.headers,
-                body,
-            })
+            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Response::from_parts(head, body.read().await?))
         };
         match timeout(response_timeout, exchange).await {
             Ok(response) => response.map_err(|error| invalid_response(error.to_string())),
@@ -259,15 +248,10 @@ impl StoreClient {
     }
 }
 
-impl StoreResponse {
-    /// Converts an error response. The first line of its body holds the cause and a remedy.
-    fn to_error(&self) -> StoreClientError {
-        let text = String::from_utf8_lossy(&self.body);
-        StoreClientError::Rejected {
-            status: self.status,
-            text: text.lines().next().unwrap_or_default().to_owned(),
-        }
-    }
+/// Converts an error response. The first line of its body holds the cause and a remedy.
+fn rejection(response: &Response<Bytes>) -> StoreClientError {
+    let text = String::from_utf8_lossy(response.body()).lines().next().unwrap_or_default().to_owned();
+    StoreClientError::Rejected { status: response.status(), text }
 }
 
 impl StoreEndpoint {

@@ -8,16 +8,11 @@ use kube::{Api, runtime::watcher};
 use sidecar_core::kubernetes::{Cluster, WatchUpdate, watch_objects};
 use tokio_util::sync::CancellationToken;
 
-/// The pod that this sidecar runs in.
-#[derive(Debug, Clone)]
-pub struct PodName {
-    pub namespace: String,
-    pub name: String,
-}
+use super::ObjectName;
 
 /// Cancels `app_exited` once all other containers in the pod have terminated and will not be restarted.
-pub(super) async fn watch_pod(cluster: Arc<Cluster>, pod: PodName, app_exited: CancellationToken) {
-    let PodName { namespace, name } = pod;
+pub(super) async fn watch_pod(cluster: Arc<Cluster>, pod: ObjectName, app_exited: CancellationToken) {
+    let ObjectName { namespace, name } = pod;
     let watch_config = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let api = |client| Api::<Pod>::namespaced(client, &namespace);
     let mut events =

@@ -71,30 +71,22 @@ pub(crate) enum HookError {
 
 /// Tells the sidecar using `state_dir` that its pod is terminating, and waits for the acknowledgment.
 pub(crate) fn notify_pod_terminating(state_dir: &Path) -> Result<(), HookError> {
-    let path = state_dir.join(HOOK_SOCKET_FILE_NAME);
     // The sidecar acknowledges the command by closing the connection.
-    send(&path, START_DRAIN_COMMAND, IO_TIMEOUT)
-        .map(drop)
-        .map_err(|source| HookError::Unreachable { path, source })
+    send(state_dir, START_DRAIN_COMMAND, IO_TIMEOUT).map(drop).map_err(unreachable(state_dir))
 }
 
 /// Changes the log level of the sidecar using `state_dir`.
 pub(crate) fn set_log_level(state_dir: &Path, level: Level) -> Result<(), HookError> {
-    let path = state_dir.join(HOOK_SOCKET_FILE_NAME);
     let command = LOG_LEVEL_COMMANDS
         .into_iter()
         .find(|(_, candidate)| *candidate == level)
         .map_or(LOG_LEVEL_COMMANDS[2].0, |(command, _)| command);
-    match send(&path, command, IO_TIMEOUT) {
-        Ok(1) => Ok(()),
-        Ok(_) => Err(HookError::Rejected),
-        Err(source) => Err(HookError::Unreachable { path, source }),
-    }
+    let response_len = send(state_dir, command, IO_TIMEOUT).map_err(unreachable(state_dir))?;
+    if response_len == 1 { Ok(()) } else { Err(HookError::Rejected) }
 }
 
 /// Waits until the sidecar using `state_dir` is ready. Its process does not need to have started yet.
 pub(crate) fn wait_until_ready(state_dir: &Path, timeout: Duration) -> Result<(), HookError> {
-    let path = state_dir.join(HOOK_SOCKET_FILE_NAME);
     let started_at = Instant::now();
     loop {
         let remaining = timeout.saturating_sub(started_at.elapsed());
@@ -107,7 +99,7 @@ pub(crate) fn wait_until_ready(state_dir: &Path, timeout: Duration) -> Result<()
             });
         }
         // No response arrives if the sidecar exits. It may be restarted, so keep trying.
-        if matches!(send(&path, WAIT_READY_COMMAND, remaining), Ok(1)) {
+        if matches!(send(state_dir, WAIT_READY_COMMAND, remaining), Ok(1)) {
             return Ok(());
         }
         thread::sleep(CONNECT_RETRY_INTERVAL);
@@ -116,18 +108,24 @@ pub(crate) fn wait_until_ready(state_dir: &Path, timeout: Duration) -> Result<()
 
 /// Returns a connection on which the sidecar using `state_dir` awaits the filter of a tap.
 pub(crate) fn connect_tap(state_dir: &Path) -> Result<net::UnixStream, HookError> {
-    let path = state_dir.join(HOOK_SOCKET_FILE_NAME);
-    connect_and_write(&path, TAP_COMMAND, IO_TIMEOUT)
-        .map_err(|source| HookError::Unreachable { path, source })
+    connect_and_write(state_dir, TAP_COMMAND, IO_TIMEOUT).map_err(unreachable(state_dir))
+}
+
+fn unreachable(state_dir: &Path) -> impl FnOnce(io::Error) -> HookError {
+    move |source| HookError::Unreachable { path: state_dir.join(HOOK_SOCKET_FILE_NAME), source }
 }
 
 /// Sends a command and returns the number of response bytes read.
-fn send(path: &Path, command: &HookCommand, read_timeout: Duration) -> io::Result<usize> {
-    connect_and_write(path, command, read_timeout)?.read(&mut [0])
+fn send(state_dir: &Path, command: &HookCommand, read_timeout: Duration) -> io::Result<usize> {
+    connect_and_write(state_dir, command, read_timeout)?.read(&mut [0])
 }
 
-fn connect_and_write(path: &Path, request: &[u8], read_timeout: Duration) -> io::Result<net::UnixStream> {
-    let mut stream = net::UnixStream::connect(path)?;
+fn connect_and_write(
+    state_dir: &Path,
+    request: &[u8],
+    read_timeout: Duration,
+) -> io::Result<net::UnixStream> {
+    let mut stream = net::UnixStream::connect(state_dir.join(HOOK_SOCKET_FILE_NAME))?;
     stream.set_write_timeout(Some(IO_TIMEOUT))?;
     stream.set_read_timeout(Some(read_timeout))?;
     stream.write_all(request)?;

@@ -22,7 +22,6 @@ pub(crate) mod tap;
 
 use std::{fmt, io, net::SocketAddr, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
-pub use app_exit::PodName;
 use prometheus_client::registry::Registry;
 use sidecar_base::problem::Problem;
 use sidecar_core::{
@@ -65,7 +64,7 @@ pub struct RuntimeOptions {
     pub locality: Locality,
     pub mode: ShutdownMode,
     /// The pod to watch in [`ShutdownMode::Container`], so that the sidecar exits when the application does.
-    pub own_pod: Option<PodName>,
+    pub own_pod: Option<ObjectName>,
     /// Canceling this token shuts the sidecar down, like a signal.
     pub stop: CancellationToken,
     /// Used to send the admin server's address to the caller, once the first configuration has been applied.
@@ -83,7 +82,7 @@ pub enum ConfigInput {
     /// mounted from.
     Watched {
         path: PathBuf,
-        config_map: Option<ConfigMapName>,
+        config_map: Option<ObjectName>,
         /// Whether to exit if the initial configuration is missing or invalid.
         required: bool,
     },
@@ -114,9 +113,9 @@ impl fmt::Display for ConfigInput {
     }
 }
 
-/// The ConfigMap to watch through the Kubernetes API.
+/// A ConfigMap or pod to watch through the Kubernetes API.
 #[derive(Debug, Clone)]
-pub struct ConfigMapName {
+pub struct ObjectName {
     pub namespace: String,
     pub name: String,
 }
@@ -250,7 +249,7 @@ fn watch_config(
     match input.clone() {
         ConfigInput::Watched { path, config_map, .. } => {
             tasks.spawn(source::file::watch(path, sender.clone()));
-            if let Some(ConfigMapName { namespace, name }) = config_map {
+            if let Some(ObjectName { namespace, name }) = config_map {
                 let identity = services.identity.clone();
                 let on_bundle = move |pem: &str| identity.save_ca_bundle(pem);
                 tasks.spawn(source::api::watch(services.cluster.clone(), namespace, name, sender, on_bundle));

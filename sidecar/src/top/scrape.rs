@@ -27,12 +27,10 @@ impl Scraper {
 
 impl MetricsSource for Scraper {
     async fn scrape(&self) -> Result<String, SourceError> {
-        let headers = HeaderMap::new();
-        let body = Bytes::new();
         let spec = RequestSpec {
             method: Method::GET,
-            headers,
-            body,
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
             timeout: SCRAPE_TIMEOUT,
             max_response_bytes: MAX_RESPONSE_BYTES,
         };

@@ -52,39 +52,23 @@ crds::metrics! {
 type Counter = fn(&EdgeStats) -> u64;
 
 #[derive(Debug)]
-struct EdgeCollector(Arc<EdgeTable>);
-
-#[derive(Debug)]
-struct TunnelCollector {
+struct MeshCollector {
+    edges: Arc<EdgeTable>,
     inbound: Arc<TunnelSet>,
     outbound: Arc<TunnelSet>,
 }
 
 pub(super) fn register(registry: &mut Registry, state: &MeshState) {
-    registry.register_collector(Box::new(EdgeCollector(Arc::clone(&state.edges))));
-    registry.register_collector(Box::new(TunnelCollector {
+    registry.register_collector(Box::new(MeshCollector {
+        edges: Arc::clone(&state.edges),
         inbound: Arc::clone(state.server.tunnels()),
         outbound: Arc::clone(state.client.tunnels()),
     }));
 }
 
-impl Collector for TunnelCollector {
+impl Collector for MeshCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let labels = ["Inbound", "Outbound"].map(|direction| Labels::from_iter([("direction", direction)]));
-        let sets = [&*self.inbound, &*self.outbound];
-        for (metric, counts) in [
-            (&HANDSHAKES, sets.map(TunnelSet::handshake_count)),
-            (&SHARED_TUNNELS, sets.map(TunnelSet::open_count)),
-        ] {
-            encode_family(&mut encoder, metric, labels.iter().zip(counts.map(MetricValue::Count)))?;
-        }
-        Ok(())
-    }
-}
-
-impl Collector for EdgeCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let edges = self.0.totals();
+        let edges = self.edges.totals();
         let values: Vec<_> = edges.iter().map(|(edge, _)| label_values(&edge.key)).collect();
         let labels: Vec<Labels<'_>> = values
             .iter()
@@ -124,6 +108,14 @@ impl Collector for EdgeCollector {
                     None,
                 )?;
             }
+        }
+        let labels = ["Inbound", "Outbound"].map(|direction| Labels::from_iter([("direction", direction)]));
+        let sets = [&*self.inbound, &*self.outbound];
+        for (metric, counts) in [
+            (&HANDSHAKES, sets.map(TunnelSet::handshake_count)),
+            (&SHARED_TUNNELS, sets.map(TunnelSet::open_count)),
+        ] {
+            encode_family(&mut encoder, metric, labels.iter().zip(counts.map(MetricValue::Count)))?;
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ pub(crate) fn fuzz_command_line(bytes: &[u8]) {
         panic!("sidekick should always parse as the balance command")
     };
     let secrets = SecretFiles::from_args(&arguments).unwrap();
-    let host_info = HostEnvironment { supports_ipv6: true, secret_paths: secrets.paths() };
+    let host_info = HostEnvironment { supports_ipv6: true, secret_paths: secrets.paths.clone() };
     let config = match build_config(&arguments, &host_info) {
         Ok(config) => config,
         Err(error) => return assert_one_line_error(&error.to_string()),

@@ -42,10 +42,9 @@ const TABLE_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) fn execute(arguments: BalanceArgs) -> anyhow::Result<()> {
     // The secret files exist only as long as this value lives.
     let secrets = SecretFiles::from_args(&arguments)?;
-    let document = build_config_document(
-        &arguments,
-        &HostEnvironment { supports_ipv6: wildcard_address().is_ipv6(), secret_paths: secrets.paths() },
-    )?;
+    let secret_paths = secrets.paths.clone();
+    let host_info = HostEnvironment { supports_ipv6: wildcard_address().is_ipv6(), secret_paths };
+    let document = build_config_document(&arguments, &host_info)?;
     if arguments.pprof.is_some() {
         // Failing to print this warning is harmless.
         let _ =

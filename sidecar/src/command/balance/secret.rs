@@ -10,9 +10,8 @@ use super::arguments::BalanceArgs;
 
 /// The files that hold the secrets from the arguments.
 pub(super) struct SecretFiles {
-    key_password: Option<SecretFile>,
-    /// The cache's access key, secret key and encryption key, in that order.
-    cache_key_files: Option<[SecretFile; 3]>,
+    pub(super) paths: SecretPaths,
+    _files: Vec<SecretFile>,
 }
 
 /// The paths at which the secrets can be read.
@@ -32,33 +31,21 @@ pub(super) struct CacheKeyPaths {
 
 impl SecretFiles {
     pub(super) fn from_args(arguments: &BalanceArgs) -> io::Result<Self> {
-        let cache_key_files =
+        let mut files = Vec::new();
+        let mut store = |secret: &str| SecretFile::new(secret).map(|file| files.push_mut(file).path());
+        let cache_key_paths =
             match (&arguments.cache_endpoint, &arguments.cache_access_key, &arguments.cache_secret_key) {
-                (Some(_), Some(access_key), Some(secret_key)) => Some([
-                    SecretFile::new(access_key)?,
-                    SecretFile::new(&secret_key.0)?,
-                    match &arguments.cache_seal_key {
-                        Some(seal_key) => SecretFile::new(&seal_key.0)?,
-                        None => SecretFile::new(&derive_encryption_key(&secret_key.0))?,
+                (Some(_), Some(access_key), Some(secret_key)) => Some(CacheKeyPaths {
+                    access_key: store(access_key)?,
+                    secret_key: store(&secret_key.0)?,
+                    encryption_key: match &arguments.cache_seal_key {
+                        Some(seal_key) => store(&seal_key.0)?,
+                        None => store(&derive_encryption_key(&secret_key.0))?,
                     },
-                ]),
+                }),
                 _ => None,
             };
-        let key_password = arguments.key_password.as_ref();
-        let key_password = key_password.map(|password| SecretFile::new(&password.0)).transpose()?;
-        Ok(Self { key_password, cache_key_files })
-    }
-
-    pub(super) fn paths(&self) -> SecretPaths {
-        SecretPaths {
-            key_password: self.key_password.as_ref().map(SecretFile::path),
-            cache_key_paths: self.cache_key_files.as_ref().map(|[access_key, secret_key, encryption_key]| {
-                CacheKeyPaths {
-                    access_key: access_key.path(),
-                    secret_key: secret_key.path(),
-                    encryption_key: encryption_key.path(),
-                }
-            }),
-        }
+        let key_password = arguments.key_password.as_ref().map(|password| store(&password.0)).transpose()?;
+        Ok(Self { paths: SecretPaths { key_password, cache_key_paths }, _files: files })
     }
 }

@@ -11,7 +11,6 @@ use super::ellipses::{MAX_EXPANDED_URLS, UrlRangeError, expand_url_ranges};
 /// are expanded and merged into a single list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SiteArgument {
-    pub(super) text: String,
     /// Whether the backends use TLS.
     pub(super) uses_tls: bool,
     /// The endpoints in command-line order. Never empty.
@@ -78,7 +77,7 @@ impl SiteArgument {
                 }
             }
         }
-        Ok(Self { text: text.to_owned(), uses_tls: tls == Some(true), endpoints })
+        Ok(Self { uses_tls: tls == Some(true), endpoints })
     }
 }
 

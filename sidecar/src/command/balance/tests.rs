@@ -81,7 +81,7 @@ fn passes_cache_keys_through_files() {
     let secrets = SecretFiles::from_args(&balance).unwrap();
     let document = super::build_config_document(
         &balance,
-        &HostEnvironment { supports_ipv6: true, secret_paths: secrets.paths() },
+        &HostEnvironment { supports_ipv6: true, secret_paths: secrets.paths.clone() },
     )
     .unwrap();
     let text = String::from_utf8(document.bytes).unwrap();

@@ -47,9 +47,8 @@ pub(super) fn find_caches(
             bail!("no configuration found ({missing}); specify one with --config")
         }
     };
-    let loaded = match load(&document.bytes, ([0, 0, 0, 0], ADMIN_PORT).into()) {
-        Ok(loaded) => loaded,
-        Err(_) => bail!("{} is invalid; run `sidecar check` for details", document.name),
+    let Ok(loaded) = load(&document.bytes, ([0, 0, 0, 0], ADMIN_PORT).into()) else {
+        bail!("{} is invalid; run `sidecar check` for details", document.name)
     };
     let caches = loaded.config.listeners().iter().filter_map(|checked| match checked {
         ValidatedListener::Http(http) => Some(ListenerCache {

@@ -10,6 +10,6 @@ mod timeout;
 
 pub(super) use family::IpFamily;
 pub(super) use rule::{ConntrackState, Meta, Port, Rule};
-pub(super) use set::{Set, SetOperation};
+pub(super) use set::{Set, SetKey, SetOperation};
 pub(super) use table::{Chain, Hook, Table};
 pub(super) use timeout::TimeoutPolicy;

@@ -14,19 +14,18 @@ const TYPE_INET_SERVICE: u32 = 13;
 const TYPE_BITS: u32 = 6;
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Set {
-    /// Ports, which never expire.
-    Ports {
-        name: &'static str,
-    },
-    ExpiringPorts {
-        name: &'static str,
-        timeout: Duration,
-    },
-    /// Pairs of an address and a port.
-    Destinations {
-        name: &'static str,
-        timeout: Duration,
+pub(crate) struct Set {
+    pub(crate) name: &'static str,
+    pub(crate) key: SetKey,
+    /// `None` if the elements never expire.
+    pub(crate) timeout: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SetKey {
+    Port,
+    /// A pair of an address and a port.
+    Destination {
         capacity: u32,
     },
 }
@@ -42,27 +41,21 @@ pub(crate) enum SetOperation {
 impl Set {
     /// Appends the set's definition to the attributes that identify its table.
     pub(super) fn encode(self, table: NetlinkAttrs, family: IpFamily) -> NetlinkAttrs {
-        match self {
-            Self::Ports { name } => {
-                table.put_str(2, name).put_u32(3, NFT_SET_EVAL).put_u32(4, TYPE_INET_SERVICE).put_u32(5, 2)
-            }
-            Self::ExpiringPorts { name, timeout } => table
-                .put_str(2, name)
-                .put_u32(3, NFT_SET_EVAL | NFT_SET_TIMEOUT)
-                .put_u32(4, TYPE_INET_SERVICE)
-                .put_u32(5, 2)
-                .put_bytes(11, &(timeout.as_secs() * 1000).to_be_bytes()),
-            Self::Destinations { name, timeout, capacity } => {
+        let flags = if self.timeout.is_some() { NFT_SET_EVAL | NFT_SET_TIMEOUT } else { NFT_SET_EVAL };
+        let set = table.put_str(2, self.name).put_u32(3, flags);
+        let set = match self.key {
+            SetKey::Port => set.put_u32(4, TYPE_INET_SERVICE).put_u32(5, 2),
+            SetKey::Destination { capacity } => {
                 let address_type = if family == IpFamily::V4 { TYPE_IPADDR } else { TYPE_IP6ADDR };
-                table
-                    .put_str(2, name)
-                    .put_u32(3, NFT_SET_EVAL | NFT_SET_TIMEOUT)
-                    .put_u32(4, address_type << TYPE_BITS | TYPE_INET_SERVICE)
+                set.put_u32(4, address_type << TYPE_BITS | TYPE_INET_SERVICE)
                     // The port is padded to a 32-bit register.
                     .put_u32(5, family.address_len() + 4)
                     .put_nested(9, &NetlinkAttrs::new().put_u32(1, capacity))
-                    .put_bytes(11, &(timeout.as_secs() * 1000).to_be_bytes())
             }
+        };
+        match self.timeout {
+            Some(timeout) => set.put_bytes(11, &(timeout.as_secs() * 1000).to_be_bytes()),
+            None => set,
         }
     }
 }

@@ -7,7 +7,7 @@ use super::{TableSpec, forwarded};
 use crate::redirect::{
     features::KernelFeature,
     nftables::{
-        Meta, Rule, Set,
+        Meta, Rule, Set, SetKey,
         SetOperation::{Delete, Update},
     },
 };
@@ -16,11 +16,8 @@ const REFUSED: &str = "refused";
 const DIRECT: &str = "direct";
 
 pub(super) fn sets() -> [Set; 2] {
-    [REFUSED, DIRECT].map(|name| Set::Destinations {
-        name,
-        timeout: DESTINATION_TIMEOUT,
-        capacity: MAX_DESTINATIONS,
-    })
+    let key = SetKey::Destination { capacity: MAX_DESTINATIONS };
+    [REFUSED, DIRECT].map(|name| Set { name, key, timeout: Some(DESTINATION_TIMEOUT) })
 }
 
 /// Returns rules for the NAT chain, which established connections do not pass through.

@@ -7,7 +7,7 @@ use super::TableSpec;
 use crate::redirect::{
     features::KernelFeature,
     nftables::{
-        Meta, Rule, Set,
+        Meta, Rule, Set, SetKey,
         SetOperation::{Add, Delete, Update},
     },
 };
@@ -20,7 +20,8 @@ const OPEN: &str = "open";
 const POD_INTERFACE: &str = "eth0";
 
 pub(super) fn sets() -> [Set; 2] {
-    [Set::Ports { name: STRICT }, Set::ExpiringPorts { name: OPEN, timeout: DESTINATION_TIMEOUT }]
+    let ports = |name, timeout| Set { name, key: SetKey::Port, timeout };
+    [ports(STRICT, None), ports(OPEN, Some(DESTINATION_TIMEOUT))]
 }
 
 pub(super) fn filter(spec: &TableSpec<'_>) -> Vec<Rule> {

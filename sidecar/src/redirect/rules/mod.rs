@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 use super::{
     RedirectArgs,
     features::KernelFeature,
-    nftables::{Chain, Hook, IpFamily, Meta, Rule, Set, Table},
+    nftables::{Chain, Hook, IpFamily, Meta, Rule, Set, SetKey, Table},
 };
 
 /// The address whose translation shows a waiting init container that the rules exist.
@@ -37,7 +37,7 @@ impl TableSpec<'_> {
         let mut sets = Vec::new();
         let mut chains = vec![Chain::nat("output", Hook::Output, outbound::redirect(self))];
         if self.args.inbound {
-            sets.push(Set::Ports { name: SERVED_PORTS });
+            sets.push(Set { name: SERVED_PORTS, key: SetKey::Port, timeout: None });
             sets.extend(destinations::sets());
             sets.extend(forwarded::sets());
             chains.extend([

@@ -340,20 +340,16 @@ impl ValidatedListener {
     }
 
     fn with_captured_listen_address(&self, port: &CapturedPort) -> Self {
-        let address = ListenAddress::Ip(port.listen_addr.ip());
+        let mut listener = self.clone();
+        listener.set_listen_address(ListenAddress::Ip(port.listen_addr.ip()));
         let port = port.listen_addr.port();
-        match self {
-            Self::Http(http) => {
-                let mut http = http.as_ref().clone();
-                (http.address, http.port) = (address, Some(port));
-                Self::Http(Arc::new(http))
-            }
-            Self::Tcp(tcp) => {
-                Self::Tcp(Arc::new(TcpListener { address, port: Some(port), ..tcp.as_ref().clone() }))
-            }
-            Self::Udp(udp) => Self::Udp(Arc::new(UdpListener { address, port, ..udp.as_ref().clone() })),
-            Self::Kv(_) | Self::MeshEntry(_) => self.clone(),
+        match &mut listener {
+            Self::Http(http) => Arc::make_mut(http).port = Some(port),
+            Self::Tcp(tcp) => Arc::make_mut(tcp).port = Some(port),
+            Self::Udp(udp) => Arc::make_mut(udp).port = port,
+            Self::Kv(_) | Self::MeshEntry(_) => {}
         }
+        listener
     }
 }
 

@@ -56,8 +56,8 @@ impl Default for SystemDns {
     fn default() -> Self {
         let excluded = captured::pod_ports().iter().map(|port| port.listen_addr.ip());
         // A redirected name may have an entry too, but never with `::1`, which is also `localhost`.
-        let excluded = excluded.filter(IpAddr::is_ipv4).collect();
-        Self::from_files("/etc/hosts".into(), "/etc/resolv.conf".into(), 53).with_excluded_addresses(excluded)
+        let excluded_addresses = excluded.filter(IpAddr::is_ipv4).collect();
+        Self { excluded_addresses, ..Self::from_files("/etc/hosts".into(), "/etc/resolv.conf".into(), 53) }
     }
 }
 
@@ -65,11 +65,6 @@ impl SystemDns {
     /// Creates a resolver that uses the given files and name server port.
     pub fn from_files(hosts: PathBuf, resolv_conf: PathBuf, port: u16) -> Self {
         Self { hosts, resolv_conf, port, excluded_addresses: Vec::new(), current: Mutex::default() }
-    }
-
-    /// Ignores the hosts file entries for these addresses.
-    fn with_excluded_addresses(self, excluded: Vec<IpAddr>) -> Self {
-        Self { excluded_addresses: excluded, ..self }
     }
 
     /// Resolves an IP literal or a hosts file entry without querying DNS.

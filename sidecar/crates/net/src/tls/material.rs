@@ -271,13 +271,10 @@ impl LoadedFile {
     fn certificates(&self) -> Result<Vec<CertificateInFile>, Problem> {
         let mut certificates = Vec::new();
         for section in self.sections()? {
-            let number = certificates.len() + 1;
+            let position_in_file = certificates.len() + 1;
             let line = section.line;
-            certificates.extend(section.into_certificate().map(|der| CertificateInFile {
-                position_in_file: number,
-                line,
-                der,
-            }));
+            let der = section.into_certificate();
+            certificates.extend(der.map(|der| CertificateInFile { position_in_file, line, der }));
         }
         if certificates.is_empty() {
             let remedy = "it must have a section that begins with -----BEGIN CERTIFICATE-----";

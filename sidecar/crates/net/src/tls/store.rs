@@ -232,10 +232,8 @@ impl FileMetrics {
     fn merge(&mut self, other: Self) {
         self.expires_at = self.expires_at.into_iter().chain(other.expires_at).min();
         self.reload_failures += other.reload_failures;
-        self.failed_handshakes = match (self.failed_handshakes, other.failed_handshakes) {
-            (Some(a), Some(b)) => Some(a + b),
-            (a, b) => a.or(b),
-        };
+        self.failed_handshakes =
+            self.failed_handshakes.into_iter().chain(other.failed_handshakes).reduce(|a, b| a + b);
     }
 }
 

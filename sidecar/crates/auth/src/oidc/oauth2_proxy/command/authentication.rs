@@ -30,20 +30,11 @@ pub(super) fn build_authentication(
                 .to_owned(),
         );
     }
-    let ProviderSetup {
-        issuer,
-        endpoints,
-        scopes,
-        parameters,
-        allowed_groups,
-        email_claim,
-        groups_claim,
-        provider,
-    } = ProviderSetup::new(arguments, secrets)?;
+    let setup = ProviderSetup::new(arguments, secrets)?;
     let redirect_path = arguments.redirect_url.clone().filter(|url| url.starts_with('/'));
     let proxy = Oauth2Proxy {
-        provider,
-        allowed_groups,
+        provider: setup.provider,
+        allowed_groups: setup.allowed_groups,
         status,
         relative_redirect: arguments.relative_redirect_url && redirect_path.is_some(),
         redirect_path,
@@ -63,11 +54,11 @@ pub(super) fn build_authentication(
         (!time.is_zero()).then(|| Duration::from_secs(time.as_secs()).min(MAX_SESSION_DURATION))
     };
     let mut oidc = Oidc {
-        endpoints,
-        scopes,
-        authorization_parameters: parameters,
-        email_claim,
-        groups_claim,
+        endpoints: setup.endpoints,
+        scopes: setup.scopes,
+        authorization_parameters: setup.parameters,
+        email_claim: setup.email_claim,
+        groups_claim: setup.groups_claim,
         path_prefix: arguments.proxy_prefix.as_ref().map(|prefix| format!("/{}", prefix.trim_matches('/'))),
         bearer_tokens: arguments.skip_jwt_bearer_tokens.then(|| bearer_tokens(arguments)).transpose()?,
         session_lifetime: session_duration(arguments.cookie_expire).unwrap_or(MAX_SESSION_DURATION),
@@ -78,7 +69,7 @@ pub(super) fn build_authentication(
         forward_id_token: arguments.pass_authorization_header
             || arguments.set_authorization_header && arguments.basic_auth_password.is_none(),
         tls: provider_tls(arguments, secrets),
-        ..Oidc::new(issuer, client)
+        ..Oidc::new(setup.issuer, client)
     };
     let redirect_url = arguments.redirect_url.as_ref().filter(|url| !url.starts_with('/'));
     oidc.redirect_url = redirect_url.map(|url| parse_redirect_url(url, oidc.path_prefix())).transpose()?;
