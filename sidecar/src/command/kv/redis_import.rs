@@ -65,11 +65,13 @@ pub(super) async fn run(url: &str, flags: &RedisImportArgs) -> Result<()> {
         "imported {}",
         pluralize(copied.values().map(HashMap::len).sum::<usize>(), "key", "keys")
     )?;
-    while flags.follow {
+    if !flags.follow {
+        return Ok(());
+    }
+    loop {
         tokio::time::sleep(FOLLOW_PAUSE).await;
         servers.copy_changes(&mut copied).await.context(incomplete)?;
     }
-    Ok(())
 }
 
 impl Servers {
