@@ -4716,6 +4716,81 @@ spec:
                     x-kubernetes-validations:
                     - message: interval must be at least 1s
                       rule: duration(self.interval)>=duration('1s')
+                  snapshotBucket:
+                    description: Keeps encrypted snapshots in an S3 bucket, so that the data outlives all pods.
+                    nullable: true
+                    properties:
+                      caSecret:
+                        description: Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
+                        nullable: true
+                        properties:
+                          key:
+                            default: ca.crt
+                            description: Key in the Secret that holds the PEM certificates.
+                            maxLength: 253
+                            pattern: ^[-\w][-.\w]*$
+                            type: string
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      credentialsSecret:
+                        description: Secret whose `sealKey`, of at least 16 random bytes, encrypts the snapshots.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            pattern: ^[a-z0-9]+((-+|\.)[a-z0-9]+)*$
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      endpoint:
+                        anyOf:
+                        - enum:
+                          - http(s)://HOST[:PORT][/PATH]
+                        - pattern: ^https?://(\w([-\w]{0,61}\w)?(\.\w([-\w]{0,61}\w)?)*\.?|\[((([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:):([0-9A-Fa-f]{1,4}:){0,4}|([0-9A-Fa-f]{1,4}:){2}:([0-9A-Fa-f]{1,4}:){0,3}|([0-9A-Fa-f]{1,4}:){3}:([0-9A-Fa-f]{1,4}:){0,2}|([0-9A-Fa-f]{1,4}:){4}:([0-9A-Fa-f]{1,4}:)?|([0-9A-Fa-f]{1,4}:){5}:)([0-9A-Fa-f]{1,4}:[0-9A-Fa-f]{1,4}|(25[0-5]|(2[0-4]|1\d|[1-9])?\d)(\.(25[0-5]|(2[0-4]|1\d|[1-9])?\d)){3})|(([0-9A-Fa-f]{1,4}:){1,6}|:):[0-9A-Fa-f]{1,4}|(([0-9A-Fa-f]{1,4}:){1,7}|:):)\])(:(6553[0-5]|655[0-2]\d|65[0-4]\d{2}|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                        description: URL of an S3-compatible store, such as `http://minio:9000`. Defaults to AWS's endpoint for `region`.
+                        maxLength: 2048
+                        nullable: true
+                        type: string
+                      interval:
+                        anyOf:
+                        - enum:
+                          - 1500ms, 5s, 1h30m...
+                        - pattern: ^(\d{1,5}(h|m|s|ms)){1,4}$
+                        default: 5m
+                        description: Interval between snapshots while the data changes.
+                        maxLength: 32
+                        type: string
+                      name:
+                        description: Name of an existing bucket.
+                        maxLength: 63
+                        pattern: ^[a-z0-9][-.a-z0-9]{1,61}[a-z0-9]$
+                        type: string
+                      prefix:
+                        description: Folder in the bucket, under which each store has its own.
+                        maxLength: 256
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      region:
+                        default: us-east-1
+                        description: Region of the bucket.
+                        maxLength: 64
+                        minLength: 1
+                        type: string
+                    required:
+                    - credentialsSecret
+                    - name
+                    type: object
+                    x-kubernetes-validations:
+                    - message: interval must be at least 1s
+                      rule: duration(self.interval)>=duration('1s')
                 type: object
                 x-kubernetes-validations:
                 - message: 'port must not be 15470 or 15471, which the sidecar uses itself: choose another'
