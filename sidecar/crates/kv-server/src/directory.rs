@@ -21,7 +21,7 @@ use rustix::{
 };
 use sidecar_base::{disk, problem::Problem};
 
-use super::{seal::SealKey, settings::SnapshotSettings};
+use super::{seal::SealKey, snapshot_settings::SnapshotSettings};
 
 /// File name of the latest snapshot.
 const SNAPSHOT_FILE: &str = "kv.snapshot";

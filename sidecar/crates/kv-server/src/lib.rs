@@ -25,6 +25,7 @@ mod seal;
 mod service;
 mod settings;
 mod snapshot;
+mod snapshot_settings;
 mod snapshotter;
 mod status;
 mod store;

@@ -1,7 +1,7 @@
 //! State owned by the store thread and shared between its tasks without locks.
 
 use std::{
-    cell::{Cell, RefCell, RefMut},
+    cell::{Cell, OnceCell, RefCell, RefMut},
     collections::HashMap,
     path::Path,
     rc::Rc,
@@ -18,7 +18,6 @@ use tokio::{
 
 use super::{
     ListenerBackends,
-    api::redis::Subscribers,
     directory::SnapshotDir,
     journal::Journal,
     metrics::StoreStats,
@@ -34,6 +33,15 @@ const RELEASE_STEP_BYTES: u64 = 8 << 20;
 
 type ReplySender = oneshot::Sender<Result<Vec<u8>, OrderError>>;
 
+/// The clients that wait for published messages.
+pub(super) trait Recipients {
+    /// Passes the messages that have arrived at `node` to their subscribers.
+    fn deliver(&self, node: &mut Node);
+
+    /// Disconnects all subscribers, so that they subscribe again.
+    fn close_all(&self);
+}
+
 pub(super) struct LocalStore {
     node: RefCell<Node>,
     settings: RefCell<NodeSettings>,
@@ -46,7 +54,7 @@ pub(super) struct LocalStore {
     /// Notified after every change to the node.
     changed: Notify,
     watchers: Watchers,
-    pub(super) subscribers: Rc<Subscribers>,
+    pub(super) recipients: OnceCell<Rc<dyn Recipients>>,
     /// The clients that wait for the primary.
     reply_senders: RefCell<HashMap<RequestId, ReplySender>>,
     /// Notified when the node, as the primary, has a request to execute.
@@ -87,7 +95,7 @@ impl LocalStore {
             started_at: start,
             changed: Notify::new(),
             watchers: Watchers::default(),
-            subscribers: Rc::default(),
+            recipients: OnceCell::new(),
             reply_senders: RefCell::default(),
             request_arrived: Notify::new(),
             next_tick: Cell::new(Duration::MAX),
@@ -173,7 +181,7 @@ impl LocalStore {
     fn abandon_requests(&self, now: Now) {
         self.node().leave_order(now);
         self.reply_senders.take();
-        self.subscribers.close_all();
+        self.recipients.get().into_iter().for_each(|recipients| recipients.close_all());
     }
 
     /// Sets the current group's data aside, and takes up that of the new group if it was set aside earlier.
@@ -226,7 +234,7 @@ impl LocalStore {
 
     fn dispatch_requests_and_replies(&self) {
         let mut node = self.node();
-        self.subscribers.deliver(&mut node);
+        self.recipients.get().into_iter().for_each(|recipients| recipients.deliver(&mut node));
         while let Some((id, result)) = node.poll_reply() {
             // The client may be gone.
             drop(self.reply_senders.borrow_mut().remove(&id).map(|sender| sender.send(result)));

@@ -37,7 +37,8 @@ use super::{
     local::LocalStore,
     metrics::{KvMetrics, StoreStats},
     persisted_clock::PersistedClock,
-    settings::{SnapshotSettings, StoreSettings},
+    settings::StoreSettings,
+    snapshot_settings::SnapshotSettings,
     thread::{self, LifecycleCommand, StoreCommand},
 };
 

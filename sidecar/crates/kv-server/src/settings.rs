@@ -1,29 +1,23 @@
 //! Resolves the configuration into settings for the store thread, loading key files and attaching peer
 //! discovery.
 
-use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use crds::{
     config::{BackendSource, KvBucket, KvPeers, KvStore, WeightedSource},
     names::dns_san_for_policy,
 };
-use ring::rand::{SystemRandom, generate};
 use sha2::{Digest, Sha256};
 use sidecar_base::{problem::Problem, watched_file::WatchedFile};
-use sidecar_core::{
-    discovery::BackendSetReceiver,
-    state::{KV_VOLUME_KEY_FILE, StateDir},
-};
+use sidecar_core::discovery::BackendSetReceiver;
 use sidecar_net::tls::{self, MutualTls, TrustedPeers};
 use tokio::{sync::watch, task::spawn_blocking};
 
 use super::{
     bucket::{Bucket, S3Bucket},
     peers::{PeerTrust, SharedKey},
-    seal::SealKey,
+    snapshot_settings::SnapshotSettings,
 };
-
-const POD_VOLUME_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The resolved settings that the store receives at startup and on each reconfiguration.
 #[derive(Clone)]
@@ -51,42 +45,6 @@ pub(super) struct PeerSettings {
     /// Whether the peer list may be incomplete, which is the case when it includes static addresses.
     pub(super) may_omit_members: bool,
     pub(super) trust: PeerTrust,
-}
-
-#[derive(Debug, Clone)]
-pub(super) struct SnapshotSettings {
-    pub(super) directory: PathBuf,
-    pub(super) interval: Duration,
-    /// Set for the pod's volume.
-    pub(super) key: Option<SealKey>,
-}
-
-impl SnapshotSettings {
-    /// Returns the settings for a directory that lasts as long as the pod. Its files are on the node's disk, so they are
-    /// encrypted with a key in `state`, which is in memory. Files whose key is gone are removed.
-    pub(super) fn for_pod_volume(directory: PathBuf, state: &StateDir) -> io::Result<Self> {
-        let secret = match state.load_file(KV_VOLUME_KEY_FILE) {
-            Some(secret) => secret,
-            None => {
-                fs::read_dir(&directory)?.try_for_each(|entry| fs::remove_file(entry?.path()))?;
-                let secret: [u8; 32] =
-                    generate(&SystemRandom::new()).map_err(|_| io::ErrorKind::Other)?.expose();
-                state.save_file(KV_VOLUME_KEY_FILE, &secret);
-                secret.into()
-            }
-        };
-        Ok(Self { directory, interval: POD_VOLUME_INTERVAL, key: Some(SealKey::derive(&secret)?) })
-    }
-
-    pub(super) fn is_pod_volume(&self) -> bool {
-        self.key.is_some()
-    }
-}
-
-impl PartialEq for SnapshotSettings {
-    fn eq(&self, other: &Self) -> bool {
-        (&self.directory, self.interval) == (&other.directory, other.interval)
-    }
 }
 
 /// Checks that the files referenced by `config` can be loaded.

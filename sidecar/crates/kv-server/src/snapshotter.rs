@@ -12,8 +12,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     directory::{DirectoryError, SnapshotDir},
     local::LocalStore,
-    settings::SnapshotSettings,
     snapshot,
+    snapshot_settings::SnapshotSettings,
 };
 
 /// How often to try locking a directory that another store holds.

@@ -24,14 +24,18 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     ListenerBackends,
-    api::{self, redis::ServerState},
+    api::{
+        self,
+        redis::{ServerState, Subscribers},
+    },
     bucket::{Archive, S3Bucket},
     directory::SnapshotDir,
     keep_alive::KeepAlive,
     local::LocalStore,
     peers::{PeerManager, TcpNetwork},
     prefix_values::{self, PrefixValues},
-    settings::{PeerSettings, SnapshotSettings, StoreSettings},
+    settings::{PeerSettings, StoreSettings},
+    snapshot_settings::SnapshotSettings,
     snapshotter::Snapshotter,
 };
 
@@ -179,7 +183,9 @@ fn start_executor(
 ) -> (Rc<ServerState>, AbortOnDropHandle<()>) {
     let busy_peers = Rc::clone(peers);
     let keep_alive = KeepAlive::new(move || busy_peers.send_keep_alive());
-    let redis = Rc::new(ServerState::new(keep_alive, Rc::clone(&local.subscribers)));
+    let subscribers: Rc<Subscribers> = Rc::default();
+    local.recipients.get_or_init(|| Rc::<Subscribers>::clone(&subscribers));
+    let redis = Rc::new(ServerState::new(keep_alive, subscribers));
     let peers = Rc::clone(peers);
     let executor =
         api::execute_requests(Rc::clone(local), Rc::clone(&redis), move || peers.process_outputs());

@@ -251,7 +251,7 @@ impl Connection<'_> {
         client
             .topics
             .iter()
-            .for_each(|topic| local.subscribers.toggle(&mut node, local.now(), topic, &mailbox));
+            .for_each(|topic| self.api.redis.subscribers.toggle(&mut node, local.now(), topic, &mailbox));
         local.wake_for_output(&node);
     }
 

@@ -11,7 +11,10 @@ use std::{
 use gossip::{Node, Now};
 
 use super::{error::Error, glob, reply::Replies};
-use crate::api::{output::MAX_BATCH_BYTES, words::Words};
+use crate::{
+    api::{output::MAX_BATCH_BYTES, words::Words},
+    local::Recipients,
+};
 
 /// Beyond this much of unread messages, the subscribers that are furthest behind are disconnected.
 const MAX_UNREAD_BYTES: usize = 16 << 20;
@@ -107,8 +110,25 @@ impl Subscribers {
         mailbox.is_unconfirmed.set(true);
     }
 
-    /// Passes the messages that have arrived at `node` to their subscribers.
-    pub(crate) fn deliver(&self, node: &mut Node) {
+    fn shed_slowest(&self) {
+        let is_full = || self.unread_bytes.get() > MAX_UNREAD_BYTES;
+        if is_full() {
+            let mut mailboxes = self.all();
+            mailboxes.sort_unstable_by_key(|mailbox| mailbox.unread_bytes.get());
+            for mailbox in mailboxes.iter().rev().take_while(|_| is_full()) {
+                mailbox.was_too_slow.set(true);
+                mailbox.close();
+            }
+        }
+    }
+
+    fn all(&self) -> Vec<Rc<Mailbox>> {
+        self.by_topic.borrow().values().flat_map(|mailboxes| mailboxes.values().cloned()).collect()
+    }
+}
+
+impl Recipients for Subscribers {
+    fn deliver(&self, node: &mut Node) {
         let (messages, has_gap) = node.take_messages();
         for [channel, payload] in messages.iter().flat_map(|message| Words(message).pairs()) {
             for (topic, mailboxes) in matching(&self.by_topic.borrow(), channel) {
@@ -128,25 +148,8 @@ impl Subscribers {
         }
     }
 
-    /// Disconnects all subscribers, so that they subscribe again.
-    pub(crate) fn close_all(&self) {
+    fn close_all(&self) {
         self.all().iter().for_each(|mailbox| mailbox.close());
-    }
-
-    fn shed_slowest(&self) {
-        let is_full = || self.unread_bytes.get() > MAX_UNREAD_BYTES;
-        if is_full() {
-            let mut mailboxes = self.all();
-            mailboxes.sort_unstable_by_key(|mailbox| mailbox.unread_bytes.get());
-            for mailbox in mailboxes.iter().rev().take_while(|_| is_full()) {
-                mailbox.was_too_slow.set(true);
-                mailbox.close();
-            }
-        }
-    }
-
-    fn all(&self) -> Vec<Rc<Mailbox>> {
-        self.by_topic.borrow().values().flat_map(|mailboxes| mailboxes.values().cloned()).collect()
     }
 }
 
