@@ -94,5 +94,7 @@ class Gitea(Server):
 
     def sign_up(self, name: str) -> User:
         user = User(self.port, name)
-        user.post("/user/sign_up", user_name=name, email=f"{name}@example.com", password="long enough", retype="long enough")
+        user.post(
+            "/user/sign_up", user_name=name, email=f"{name}@example.com", password="long enough", retype="long enough"
+        )
         return user

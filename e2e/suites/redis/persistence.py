@@ -212,7 +212,9 @@ def churn(stack: ExitStack, sidecar: str) -> None:
         pipeline.execute()
         time.sleep(max(0.0, started + step / 10 - time.monotonic()))
     status = json.loads(stores[0].request("GET", "/status"))
-    print(f"{time.monotonic() - started:.0f} s, {status['usedBytes']} B of values, {status['tombstoneBytes']} B of tombstones")
+    print(
+        f"{time.monotonic() - started:.0f} s, {status['usedBytes']} B of values, {status['tombstoneBytes']} B of tombstones"
+    )
     assert not status["problems"]
 
 
