@@ -7,7 +7,7 @@
 # `make image` builds the binaries once on the host, and replaces the first two stages with:
 # --build-context build=DIR --build-context shell=DIR
 
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 ARG PROFILE=release

@@ -1,5 +1,5 @@
 module sidecar.io/build-context
 
-go 1.26.0
+go 1.27.0
 
 require github.com/moby/patternmatcher v0.6.1

@@ -96,7 +96,7 @@ func (w workspace) compiledFiles(messages io.Reader) (files []string, err error)
 		case isMember && m.Reason == "compiler-artifact" && !m.Profile.Test && !m.Target.is("test", "bench", "example"):
 			found, err = readPaths(m.depInfo(), emptyRule, w.Root)
 		case isMember && m.Reason == "build-script-executed":
-			found, err = readPaths(filepath.Join(m.OutDir, "../output"), rerunIfChanged, directory)
+			found, err = readPaths(filepath.Join(m.OutDir, "../run/stdout"), rerunIfChanged, directory)
 		}
 		if err != nil {
 			return nil, err
@@ -111,15 +111,10 @@ func (w workspace) compiledFiles(messages io.Reader) (files []string, err error)
 
 func (t target) is(kinds ...string) bool { return slices.Contains(kinds, t.Kind[0]) }
 
-// depInfo maps deps/libNAME-HASH.rmeta or build/PACKAGE-HASH/NAME to NAME-HASH.d in the same directory.
+// depInfo maps libNAME.rmeta, or a build script's NAME, to NAME.d in the same directory.
 func (m message) depInfo() string {
-	directory, name := filepath.Dir(m.Filenames[0]), filepath.Base(m.Filenames[0])
-	if m.Target.is("custom-build") {
-		name = strings.ReplaceAll(name, "-", "_") + directory[strings.LastIndex(directory, "-"):]
-	} else {
-		name = strings.TrimPrefix(strings.TrimSuffix(name, filepath.Ext(name)), "lib")
-	}
-	return filepath.Join(directory, name+".d")
+	directory, name := filepath.Split(m.Filenames[0])
+	return filepath.Join(directory, strings.TrimPrefix(strings.TrimSuffix(name, filepath.Ext(name)), "lib")+".d")
 }
 
 // readPaths returns the paths that pattern captures in file. Relative ones start at base.

@@ -3,6 +3,7 @@
 
 pub mod certificates;
 pub mod controller;
+mod crypto;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod identity;

@@ -10,9 +10,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     // Where huge pages are always on, they would charge the heap in steps of 2 MiB. A failure only costs memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    // kube needs a process-wide TLS provider. The call fails if one is already installed, which is harmless
-    // because only ring is compiled in.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     match Cli::from_process_args() {
         Ok(cli) => cli.execute(),
         Err(code) => code,

@@ -1,6 +1,6 @@
 module sidecar-operator/cluster-tools
 
-go 1.26.6
+go 1.27.0
 
 // The fork that helm-unittest itself names: it takes the YAML nodes of go.yaml.in.
 replace github.com/vmware-labs/yaml-jsonpath => github.com/helm-unittest/yaml-jsonpath v0.4.0

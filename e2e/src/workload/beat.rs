@@ -127,7 +127,7 @@ async fn write_heartbeats_periodically(
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let target = format!("/map?k={KEY_PREFIX}{name}");
-    for count in 1_u64.. {
+    for count in 1..=u64::MAX {
         ticks.tick().await;
         let value = format!("{count} {}", unix_millis());
         match client.send(Method::PUT, &target, value.into(), REQUEST_TIMEOUT).await {

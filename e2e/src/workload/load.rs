@@ -145,7 +145,7 @@ async fn run_worker(mut client: Client, period: Option<StdDuration>, shared: Arc
 }
 
 fn try_decrement(remaining: &AtomicU64) -> bool {
-    remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1)).is_ok()
+    remaining.try_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1)).is_ok()
 }
 
 /// Stops the load when the duration elapses or the file appears, and logs progress periodically.

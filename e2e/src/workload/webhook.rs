@@ -12,7 +12,6 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use rustls::{
     ServerConfig,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use serde_json::{Value, json};
@@ -70,10 +69,7 @@ impl WebhookArgs {
             .with_context(|| format!("cannot read {}", certificate.display()))?;
         let key =
             PrivateKeyDer::from_pem_file(&key).with_context(|| format!("cannot read {}", key.display()))?;
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_single_cert(chain, key)?;
+        let config = testkit::tls::server().with_no_client_auth().with_single_cert(chain, key)?;
         Ok(config)
     }
 }

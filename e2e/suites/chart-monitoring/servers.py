@@ -11,12 +11,11 @@ import urllib.request
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from harness import free_port, tool
 
 TIMEOUT = 120
-T = TypeVar("T")
 
 
 def run(*command: str | Path, stdin: str = "", check: bool = True) -> str:
@@ -33,7 +32,7 @@ def fetch(port: int, path: str, method: str = "GET", body: bytes | None = None) 
         return bytes(response.read())
 
 
-def wait_for(description: str, attempt: Callable[[], T]) -> T:
+def wait_for[T](description: str, attempt: Callable[[], T]) -> T:
     """Retries until the attempt returns a true value, ignoring network errors."""
     deadline = time.monotonic() + TIMEOUT
     last_error = None

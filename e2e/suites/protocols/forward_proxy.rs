@@ -11,10 +11,7 @@ use std::{
 };
 
 use anyhow::Result;
-use rustls::{
-    ServerConfig, ServerConnection, StreamOwned, crypto::ring::default_provider,
-    pki_types::PrivatePkcs8KeyDer,
-};
+use rustls::{ServerConfig, ServerConnection, StreamOwned, pki_types::PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::{Process, Sidecar, get, reexec_in_netns, retry, run};
@@ -64,8 +61,7 @@ impl Network {
         write("ca.pem", &certified.cert.pem())?;
         write("secret", "0123456789abcdef0123456789abcdef")?;
         let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der()).into();
-        let tls = ServerConfig::builder_with_provider(default_provider().into())
-            .with_safe_default_protocol_versions()?
+        let tls = testkit::tls::server()
             .with_no_client_auth()
             .with_single_cert(vec![certified.cert.der().clone()], key)?;
 

@@ -11,8 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
-    crypto::ring::default_provider,
+    ClientConnection, RootCertStore, ServerConnection, StreamOwned,
     pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, pem::PemObject},
 };
 use serde_json::{Value, json};
@@ -177,8 +176,7 @@ impl SkewedClockServer {
         let ca = directory.path().join("ca.pem");
         fs::write(&ca, certified.cert.pem())?;
         let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der()).into();
-        let config = ServerConfig::builder_with_provider(default_provider().into())
-            .with_safe_default_protocol_versions()?
+        let config = testkit::tls::server()
             .with_no_client_auth()
             .with_single_cert(vec![certified.cert.der().clone()], key)?;
         let config = Arc::new(config);
@@ -220,10 +218,7 @@ fn connect(
 ) -> Result<StreamOwned<ClientConnection, TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(root)?;
-    let config = ClientConfig::builder_with_provider(default_provider().into())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let config = testkit::tls::client().with_root_certificates(roots).with_no_client_auth();
     let connection = ClientConnection::new(Arc::new(config), ServerName::try_from(host.to_owned())?)?;
     let stream = TcpStream::connect_timeout(&address, STEP_TIMEOUT)?;
     stream.set_read_timeout(Some(STEP_TIMEOUT))?;

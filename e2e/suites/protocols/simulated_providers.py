@@ -326,7 +326,7 @@ def user_api(request: Request, user: User) -> Any:
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     wbufsize = -1
-    server: "Server"
+    server: Server
 
     def do_CONNECT(self) -> None:
         self.send_response(200)

@@ -147,7 +147,6 @@ impl ApiServer {
 
     /// Returns a client that impersonates `user`, for testing the permissions of a ServiceAccount.
     pub async fn client_as(&self, user: Option<&str>) -> anyhow::Result<Client> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let kubeconfig = Kubeconfig::read_from(&self.kubeconfig)?;
         let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
         config.auth_info.impersonate = user.map(str::to_owned);

@@ -26,6 +26,7 @@ mod servers;
 mod sidecar_process;
 pub mod sigv4;
 pub mod smuggling;
+pub mod tls;
 mod waiting;
 mod web_identity;
 

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use tempfile::TempDir;
 
 use crate::{
@@ -267,14 +267,13 @@ pub(crate) fn free_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, free_port()).into()
 }
 
-/// Returns the path of a binary from this build, which is one directory above the test binaries.
+/// Returns the path of a binary from this build, which is in a directory above the test binary's.
 pub fn built_binary_path(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe()?;
-    let program = test.ancestors().nth(2).context("the test binary is not in a target directory")?.join(name);
-    if !program.exists() {
-        bail!("{} not found; build it with: cargo build --workspace --bins", program.display());
-    }
-    Ok(program)
+    let mut candidates = test.ancestors().skip(2).map(|directory| directory.join(name));
+    candidates
+        .find(|program| program.is_file())
+        .with_context(|| format!("{name} not found; build it with: cargo build --workspace --bins"))
 }
 
 /// Sends a GET request on a new connection. Returns the status and body, or `None` if the connection fails.

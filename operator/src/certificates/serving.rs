@@ -55,8 +55,7 @@ pub struct ServingCert {
 impl ServingCert {
     /// Creates an instance without a certificate. Handshakes fail until one is loaded.
     pub fn new() -> Result<Self, ServingCertError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let empty_config = ServerConfig::builder_with_provider(provider)
+        let empty_config = ServerConfig::builder_with_provider(crate::crypto::provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));

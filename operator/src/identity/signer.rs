@@ -103,7 +103,7 @@ impl IdentitySigner {
             trust_domain,
             service_dns_names: dns_names,
             lifetimes,
-            random: rustls::crypto::ring::default_provider().secure_random,
+            random: crate::crypto::provider().secure_random,
             loaded_ca: ArcSwapOption::empty(),
             serving_cert: ServingCert::new()?,
             ca_expiry: Gauge::default(),
@@ -204,8 +204,7 @@ impl IdentitySigner {
 fn optional_client_verifier(bundle: &str) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
+    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crate::crypto::provider())
         .allow_unauthenticated()
         .clear_root_hint_subjects()
         .build()

@@ -105,9 +105,6 @@ pub struct OperatorSockets {
 
 /// Runs inside a cluster until SIGTERM or SIGINT.
 pub async fn run(args: RunArgs) -> Result<(), RunError> {
-    // Install the rustls crypto provider explicitly. Otherwise the first dependency to use rustls would
-    // choose it.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     #[cfg(target_os = "linux")]
     descriptors::raise_limit();
     let shutdown = CancellationToken::new();

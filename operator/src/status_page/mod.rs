@@ -18,7 +18,7 @@ use crds::{
     policy::{PodCounts, RolloutPhase, SidecarPolicyStatus, conditions},
 };
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Condition, jiff::Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 use operator_diagnosis::dashboard::Dashboard;
 use operator_injection::{
     index::{ConfigSyncState, Index, ObjectKey, PolicyInfo},
@@ -150,7 +150,7 @@ impl StatusPage {
         } else {
             "another replica is the leader"
         };
-        let certificates: Vec<(Markup, bool)> =
+        let certificates: Vec<(Html, bool)> =
             self.certificates.iter().map(|certificate| certificate.render_row(now)).collect();
         let certificate_expiring = certificates.iter().any(|(_, has_problem)| *has_problem);
         let main = html! {
@@ -227,7 +227,7 @@ impl StatusPage {
 
 impl CertificateExpiry {
     /// Renders the table row. The flag is `true` if the certificate needs attention.
-    fn render_row(&self, now: Timestamp) -> (Markup, bool) {
+    fn render_row(&self, now: Timestamp) -> (Html, bool) {
         let expiry = self.expiry.get();
         let remaining = expiry - now.as_second();
         let has_problem = remaining < i64::try_from(self.warn_before.as_secs()).unwrap_or(i64::MAX);
@@ -261,7 +261,7 @@ async fn require_loopback(
     (StatusCode::FORBIDDEN, message).into_response()
 }
 
-fn render_policy_table(rows: &[PolicyRow]) -> Markup {
+fn render_policy_table(rows: &[PolicyRow]) -> Html {
     html! {
         @if rows.is_empty() {
             p { "No policies found. " code { "kubectl apply" } " a SidecarPolicy, and annotate pods with " code { "sidecar.io/inject: \"true\"" } "." }
@@ -286,7 +286,7 @@ fn render_policy_table(rows: &[PolicyRow]) -> Markup {
 }
 
 impl PolicyRow {
-    fn render(&self) -> Markup {
+    fn render(&self) -> Html {
         let pods = self.status.pods;
         let ready = self.status.conditions.iter().find(|condition| condition.type_ == conditions::READY);
         let ready = ready.map_or("Unknown", |ready| ready.status.as_str());
@@ -341,7 +341,7 @@ impl PolicyRow {
 }
 
 /// Renders the remedies for the problems that currently exist.
-fn render_remedies(rows: &[PolicyRow], certificate_expiring: bool) -> Markup {
+fn render_remedies(rows: &[PolicyRow], certificate_expiring: bool) -> Html {
     let needed = |remedy: &str| {
         (remedy == "certificate" && certificate_expiring) || rows.iter().any(|row| row.needs_remedy(remedy))
     };

@@ -22,7 +22,7 @@ use operator::{
     server::{self, ServerLimits},
 };
 use rustls::{
-    ClientConfig, RootCertStore,
+    RootCertStore,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 use serde_json::{Value, json};
@@ -175,7 +175,7 @@ async fn verify_serving_cert(
     for ca in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
         roots.add(ca?)?;
     }
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = testkit::tls::client().with_root_certificates(roots).with_no_client_auth();
     let name = ServerName::try_from(format!("webhook.{namespace}.svc"))?;
     let stream = TcpStream::connect(address).await?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;

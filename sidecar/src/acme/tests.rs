@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use rcgen::{
     CertificateParams, CertificateSigningRequestParams, Issuer, KeyPair, generate_simple_self_signed,
 };
-use rustls::{ServerConfig, crypto::ring::default_provider, pki_types::PrivatePkcs8KeyDer};
+use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde_json::{Value, json};
 use sidecar_net::dns::SystemDns;
 use tempfile::TempDir;
@@ -181,9 +181,7 @@ impl AcmeFixture {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let self_signed = generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = PrivatePkcs8KeyDer::from(self_signed.signing_key.serialize_der()).into();
-        let config = ServerConfig::builder_with_provider(default_provider().into())
-            .with_safe_default_protocol_versions()
-            .unwrap()
+        let config = testkit::tls::server()
             .with_no_client_auth()
             .with_single_cert(vec![self_signed.cert.der().clone()], key)
             .unwrap();

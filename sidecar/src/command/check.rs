@@ -116,7 +116,7 @@ mod tests {
         std::fs::write(file.path(), format!("http:\n- name: web\n  port: 8080\n  sites:\n{sites}")).unwrap();
         let mut out = Vec::new();
         let mut err = Vec::new();
-        check(file.path(), None, false, &mut out, &mut err).unwrap();
+        assert_eq!(check(file.path(), None, false, &mut out, &mut err).unwrap(), ExitCode::SUCCESS);
         let out = String::from_utf8(out).unwrap();
         let err = String::from_utf8(err).unwrap();
         assert!(

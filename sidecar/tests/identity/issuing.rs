@@ -21,7 +21,6 @@ use prometheus_client::registry::Registry;
 use rcgen::{CertificateParams, CertificateSigningRequestParams, KeyPair, PublicKeyData, SanType};
 use rustls::{
     ServerConfig,
-    crypto::ring::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use sidecar::identity::{IdentityManager, IdentityPaths};
@@ -78,8 +77,8 @@ fn server_tls_config(authority: &TestCa) -> Arc<ServerConfig> {
     params.subject_alt_names.push(SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST)));
     let chain = vec![CertificateDer::from_pem_slice(authority.sign(&key, &params).as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap();
-    let builder = ServerConfig::builder_with_provider(default_provider().into());
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let builder = testkit::tls::server();
+    let builder = builder.with_no_client_auth();
     Arc::new(builder.with_single_cert(chain, key).unwrap())
 }
 

@@ -6,7 +6,6 @@ use crds::names::dns_san_for_policy;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair};
 use rustls::{
     ClientConfig, HandshakeKind, RootCertStore, ServerConfig,
-    crypto::ring::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
 use sidecar_net::tls::{MutualTls, TrustedPeers, WorkloadIdentity};
@@ -105,8 +104,8 @@ fn issue_cert(authority: &TestCa, params: &CertificateParams) -> CertAndKey {
 fn plain_client_config(authority: &TestCa, pair: Option<CertAndKey>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem.as_bytes()).unwrap()).unwrap();
-    let builder = ClientConfig::builder_with_provider(default_provider().into());
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    let builder = testkit::tls::client();
+    let builder = builder.with_root_certificates(roots);
     Arc::new(match pair {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key).unwrap(),
         None => builder.with_no_client_auth(),
@@ -114,8 +113,8 @@ fn plain_client_config(authority: &TestCa, pair: Option<CertAndKey>) -> Arc<Clie
 }
 
 fn plain_server_config((chain, key): CertAndKey) -> Arc<ServerConfig> {
-    let builder = ServerConfig::builder_with_provider(default_provider().into());
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let builder = testkit::tls::server();
+    let builder = builder.with_no_client_auth();
     Arc::new(builder.with_single_cert(chain, key).unwrap())
 }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    ClientConnection, RootCertStore, StreamOwned,
     pki_types::{CertificateDer, pem::PemObject},
 };
 use serde_json::json;
@@ -129,15 +129,8 @@ fn s3_listener_accepts_both_schemes_and_keeps_its_certificate_across_restarts() 
         let config = client_config.get_or_insert_with(|| {
             let mut roots = RootCertStore::empty();
             roots.add(CertificateDer::from_pem_file(shared.path().join("sidecar.crt")).unwrap()).unwrap();
-            let builder =
-                ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-            Arc::new(
-                builder
-                    .with_safe_default_protocol_versions()
-                    .unwrap()
-                    .with_root_certificates(roots)
-                    .with_no_client_auth(),
-            )
+            let builder = testkit::tls::client();
+            Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
         });
         let session = ClientConnection::new(Arc::clone(config), address.ip().into()).unwrap();
         let mut client = StreamOwned::new(session, TcpStream::connect(address).unwrap());

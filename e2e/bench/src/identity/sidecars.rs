@@ -106,7 +106,7 @@ pub(crate) fn tls_config_builder(
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, BenchError> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca_pem)?)?;
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = testkit::tls::provider().as_ref().clone();
     provider.cipher_suites.swap(0, 1);
     let builder = ClientConfig::builder_with_provider(Arc::new(provider));
     Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots))

@@ -50,8 +50,6 @@ impl WatcherKind {
 
 /// Runs the watchers until stdin is closed.
 pub(crate) fn watch(kind: WatcherKind) -> Result<(), BenchError> {
-    // The client library requires a process-wide default crypto provider.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let _watchers = runtime.block_on(async {
         let mut watchers = JoinSet::new();

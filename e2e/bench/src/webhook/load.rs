@@ -14,7 +14,7 @@ use hyper::{
     client::conn::http2::{self, SendRequest},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
+use rustls::{RootCertStore, pki_types::ServerName};
 use tokio::{net::TcpStream, task::JoinSet};
 use tokio_rustls::TlsConnector;
 use tower::ServiceExt;
@@ -112,11 +112,7 @@ async fn send(mut sender: SendRequest<Full<Bytes>>, body: Bytes) -> Result<f64, 
 async fn connect(child: &ServerProcess) -> Result<Vec<SendRequest<Full<Bytes>>>, BenchError> {
     let mut roots = RootCertStore::empty();
     roots.add(child.certificate.clone())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let mut config = testkit::tls::client().with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let connector = TlsConnector::from(Arc::new(config));
     let mut senders = Vec::new();

@@ -1,6 +1,6 @@
 module sidecar.io/e2e/podinfo
 
-go 1.26.0
+go 1.27.0
 
 // Release 6.9.2. Its tag has no `v` prefix, so Go knows it only by a pseudo-version.
 tool github.com/stefanprodan/podinfo/cmd/podinfo

@@ -4,7 +4,7 @@
   <artifactId>s3-java-client</artifactId>
   <version>1</version>
   <properties>
-    <aws>2.59.7</aws>
+    <aws>2.61.10</aws>
     <hadoop>3.5.0</hadoop>
     <iceberg>1.12.0</iceberg>
   </properties>

@@ -1,6 +1,6 @@
 module sidecar.io/e2e/spark
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/kubeflow/spark-operator/v2/cmd/operator
 

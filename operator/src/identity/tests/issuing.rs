@@ -2,7 +2,7 @@
 
 use operator_injection::index::testing;
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
+    RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     server::WebPkiClientVerifier,
 };
@@ -28,7 +28,7 @@ fn root_store(bundle: &str) -> Arc<RootCertStore> {
 
 /// Requests a certificate like a new sidecar, which knows only the trust bundle and the Service name.
 async fn request_certificate(endpoint: &TestIssuer, address: std::net::SocketAddr, key: &KeyPair) -> String {
-    let config = ClientConfig::builder()
+    let config = testkit::tls::client()
         .with_root_certificates(root_store(&endpoint.cas.trust_bundle()))
         .with_no_client_auth();
     let name = ServerName::try_from("identity.sidecar-system.svc").unwrap();
@@ -49,7 +49,6 @@ async fn request_certificate(endpoint: &TestIssuer, address: std::net::SocketAdd
 
 #[tokio::test]
 async fn issued_certificate_works_for_mutual_tls() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let endpoint = TestIssuer::new();
     let key = KeyPair::generate().unwrap();
     let shutdown = CancellationToken::new();
@@ -73,15 +72,15 @@ async fn issued_certificate_works_for_mutual_tls() {
     let roots = root_store(&endpoint.cas.trust_bundle());
     let chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes()).map(Result::unwrap).collect();
     let private = || PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap();
-    let verifier = WebPkiClientVerifier::builder(Arc::clone(&roots)).build().unwrap();
-    let server = ServerConfig::builder()
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), testkit::tls::provider())
+        .build()
+        .unwrap();
+    let server = testkit::tls::server()
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain.clone(), private())
         .unwrap();
-    let client = ClientConfig::builder()
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, private())
-        .unwrap();
+    let client =
+        testkit::tls::client().with_root_certificates(roots).with_client_auth_cert(chain, private()).unwrap();
     let (client_io, server_io) = duplex(1 << 16);
     let group = ServerName::try_from("front.shop.group.sidecar.io").unwrap();
     let (accepted, connected) = tokio::join!(

@@ -103,7 +103,7 @@ impl MeshNamespace {
         let data = secrets.get("sidecar-operator-identity").await?.data.unwrap_or_default();
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(&data.get("ca.crt").context("no CA")?.0)?)?;
-        let tls = ClientConfig::builder().with_root_certificates(roots);
+        let tls = testkit::tls::client().with_root_certificates(roots);
         let key = KeyPair::generate()?;
         let request = Request::post(format!("https://{ISSUER_HOST}{ISSUE_CERTIFICATE_PATH}"))
             .header("authorization", format!("Bearer {}", self.token))

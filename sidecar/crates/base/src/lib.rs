@@ -11,4 +11,8 @@ pub mod ticks;
 pub mod watched_file;
 pub mod weak_map;
 
-pub use system::memory::release_free_memory;
+/// Releases the free pages of mimalloc, the sidecar's allocator. It otherwise does so only during later
+/// allocations, so an idle process would keep the memory of its last burst of work.
+pub fn release_free_memory() {
+    mimalloc::collect(true);
+}

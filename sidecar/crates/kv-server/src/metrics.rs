@@ -84,7 +84,7 @@ impl StoreStats {
     pub(super) fn record_fault(&self, fault: Fault) {
         if let Some(faults) = &mut *self.forwarded_faults.lock() {
             // A script can fail without end.
-            return faults.extend(Some(fault).filter(|_| faults.len() < MAX_FORWARDED_FAULTS));
+            return faults.extend((faults.len() < MAX_FORWARDED_FAULTS).then_some(fault));
         }
         match fault {
             Fault::Full => self.record_rejected_write(),

@@ -198,7 +198,7 @@ async fn run_timers(local: Rc<LocalStore>, peers: Rc<PeerManager>) {
     let mut last_revision = 0;
     let publish_if_due = || {
         if Instant::now() < publish_at {
-            return Some(publish_at).filter(|_| local.node().revision() != last_revision);
+            return (local.node().revision() != last_revision).then_some(publish_at);
         }
         publish_at = Instant::now() + MIN_STATUS_INTERVAL;
         peers.diagnose_isolation();

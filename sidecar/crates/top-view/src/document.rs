@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use sha2::{Digest, Sha256};
 
 const STYLE: &str = include_str!("document.css");
@@ -39,7 +39,7 @@ fn content_security_policy() -> &'static str {
 }
 
 /// Renders a complete HTML document around the content of `<main>`.
-pub fn render_document(title: &str, main: &Markup) -> String {
+pub fn render_document(title: &str, main: &Html) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -49,12 +49,12 @@ pub fn render_document(title: &str, main: &Markup) -> String {
                 title { (title) }
                 link rel="icon" href="data:,";
                 noscript { meta http-equiv="refresh" content=(REFRESH_SECONDS); }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 main { (main) }
                 p #stale role="status" hidden { "Connection lost. Showing the last known values while reconnecting." }
-                script { (PreEscaped(SCRIPT)) }
+                script { (Html::from_already_escaped_const(SCRIPT)) }
             }
         }
     };

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::Instant;
 
 use super::{
@@ -87,7 +87,7 @@ impl Dashboard {
         Ok(page)
     }
 
-    fn render_main(&self, report: &Report, name: &str, notes: &[String], now: Instant) -> Markup {
+    fn render_main(&self, report: &Report, name: &str, notes: &[String], now: Instant) -> Html {
         let title = table::render_title(report, name, usize::MAX);
         let figure = |caption, get_value, format_value| {
             self.render_stat_with_sparkline(caption, &report.totals, get_value, format_value, now)
@@ -127,7 +127,7 @@ impl Dashboard {
         get_value: ValueExtractor,
         format_value: ValueFormatter,
         now: Instant,
-    ) -> Markup {
+    ) -> Html {
         let values: Vec<_> = self
             .history
             .iter()
@@ -143,7 +143,7 @@ impl Dashboard {
         }
     }
 
-    fn render_table(&self, report: &Report, now: Instant) -> Markup {
+    fn render_table(&self, report: &Report, now: Instant) -> Html {
         let rows = table::build_rows(report);
         let totals = table::totals_row(report);
         let is_populated = |index: &usize| {
@@ -170,15 +170,15 @@ impl Dashboard {
                             tr { th colspan=(FIRST_NUMERIC_COLUMN + 1 + numeric_columns.len()) { (omitted) " more; run " code { "sidecar top" } " to see all rows" } }
                         }
                     }
-                    tfoot { (render_row(&totals, &numeric_columns, &Markup::default())) }
+                    tfoot { (render_row(&totals, &numeric_columns, &Html::default())) }
                 }
             }
         }
     }
 
     /// Renders the request rate sparkline for a listener row. Other rows get empty markup.
-    fn listener_sparkline(&self, row: &TableRow, now: Instant) -> Markup {
-        let Some(listener) = &row.listener else { return Markup::default() };
+    fn listener_sparkline(&self, row: &TableRow, now: Instant) -> Html {
+        let Some(listener) = &row.listener else { return Html::default() };
         let values = self.history.iter().filter_map(|point| {
             let (_, rate) = point.listener_rates.iter().find(|(name, _)| name == listener)?;
             Some((now - point.sampled_at, (*rate)?))
@@ -188,7 +188,7 @@ impl Dashboard {
 }
 
 /// Renders a table row: name, state, sparkline and the given numeric columns.
-fn render_row(row: &TableRow, numeric_columns: &[usize], sparkline: &Markup) -> Markup {
+fn render_row(row: &TableRow, numeric_columns: &[usize], sparkline: &Html) -> Html {
     let cell = |index: usize| {
         row.cells.get(index).map_or((TextStyle::Plain, ""), |(style, text)| (*style, text.as_str()))
     };
@@ -218,7 +218,7 @@ fn css_class(style: TextStyle) -> &'static str {
 
 /// Plots the last minute from left to right, scaled to the peak value. Empty if there are fewer than two
 /// values.
-fn render_sparkline(description: &str, values: &[(Duration, f64)]) -> Markup {
+fn render_sparkline(description: &str, values: &[(Duration, f64)]) -> Html {
     let max = values.iter().map(|(_, value)| *value).fold(0.0, f64::max);
     let points = values.iter().map(|(age, value)| {
         let x = SPARKLINE_WIDTH * (1.0 - age.as_secs_f64() / HISTORY_WINDOW.as_secs_f64());

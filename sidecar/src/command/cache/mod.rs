@@ -66,7 +66,8 @@ impl CacheCommand {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.context("failed to start the runtime")?;
         if let CacheAction::Warm(warm @ WarmArgs { endpoint: Some(endpoint), .. }) = &self.action {
-            return print_summary(&runtime.block_on(warm.run(endpoint.as_str(), None))?);
+            return print_summary(&runtime.block_on(warm.run(endpoint.as_str(), None))?)
+                .map(|()| ExitCode::SUCCESS);
         }
         if let Some(directory) = &self.cache {
             anyhow::ensure!(
@@ -74,7 +75,7 @@ impl CacheCommand {
                 "{} is not a directory; correct --cache",
                 directory.display()
             );
-            return print_summary(&self.action.run_on_disk(directory)?);
+            return print_summary(&self.action.run_on_disk(directory)?).map(|()| ExitCode::SUCCESS);
         }
         let get_env = |name: &str| std::env::var(name).ok();
         for cache in settings::find_caches(self.config.as_deref(), self.listener.as_deref(), get_env)? {
@@ -90,9 +91,8 @@ impl CacheCommand {
     }
 }
 
-fn print_summary(summary: &str) -> anyhow::Result<ExitCode> {
-    writeln!(terminal_output::stdout(), "{summary}").context("failed to print the result")?;
-    Ok(ExitCode::SUCCESS)
+fn print_summary(summary: &str) -> anyhow::Result<()> {
+    writeln!(terminal_output::stdout(), "{summary}").context("failed to print the result")
 }
 
 impl CacheAction {

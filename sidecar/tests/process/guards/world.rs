@@ -15,7 +15,6 @@ use base64::{
 use rcgen::{KeyPair, PKCS_ED25519, SigningKey};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
-    crypto::ring::default_provider,
     pki_types::{CertificateDer, pem::PemObject},
 };
 use serde_json::{Value, json};
@@ -76,8 +75,8 @@ impl World {
     fn start() -> Self {
         let [admin, former, guest] = ["admin", "former", "guest"].map(User::new);
         let certificate = former.ca.issue(&["127.0.0.1"]);
-        let builder = ServerConfig::builder_with_provider(default_provider().into());
-        let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let builder = testkit::tls::server();
+        let builder = builder.with_no_client_auth();
         let tls = Arc::new(builder.with_single_cert(certificate.chain(), certificate.private_key()).unwrap());
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let server = listener.local_addr().unwrap();
@@ -221,8 +220,8 @@ impl Call {
     fn tls_config(&self) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(WORLD.former.ca.pem.as_bytes()).unwrap()).unwrap();
-        let builder = ClientConfig::builder_with_provider(default_provider().into());
-        let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+        let builder = testkit::tls::client();
+        let builder = builder.with_root_certificates(roots);
         match self.user.map(|user| &user.certificate) {
             Some(pair) => builder.with_client_auth_cert(pair.chain(), pair.private_key()).unwrap(),
             None => builder.with_no_client_auth(),

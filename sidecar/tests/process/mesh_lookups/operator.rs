@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use crds::mesh::lookup::LOOKUP_PATH;
-use rustls::ServerConfig;
 use serde_json::{Value, json};
 use testkit::ca::TestCa;
 use tokio::{
@@ -26,9 +25,8 @@ pub(super) struct ScriptedOperator {
 
 impl ScriptedOperator {
     pub(super) fn start(authority: &TestCa) -> Self {
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let pair = authority.issue(&["10.0.0.1"]);
-        let mut tls = ServerConfig::builder()
+        let mut tls = testkit::tls::server()
             .with_no_client_auth()
             .with_single_cert(pair.chain(), pair.private_key())
             .unwrap();

@@ -11,8 +11,7 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use http::{Request, Response};
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig, SignatureScheme,
-    crypto::ring::default_provider,
+    RootCertStore, SignatureScheme,
     pki_types::{CertificateDer, pem::PemObject},
 };
 use serde_json::{Value, json};
@@ -85,11 +84,7 @@ fn replace_ca(state: &Path, url: &str) {
 async fn fetch_chain(address: SocketAddr, root: &CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone()).unwrap();
-    let config = ClientConfig::builder_with_provider(default_provider().into())
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let config = testkit::tls::client().with_root_certificates(roots).with_no_client_auth();
     let stream = TcpStream::connect(address).await.unwrap();
     let stream =
         TlsConnector::from(Arc::new(config)).connect(STORED_HOST.try_into().unwrap(), stream).await.unwrap();
@@ -103,7 +98,7 @@ fn verify_signature(jws: &[u8]) -> (Value, Value) {
     let decode = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(text(part)).unwrap();
     let key = hex::decode(read_fixture("fe2a9d1/acme-account-key.hex").trim()).unwrap();
     let message = format!("{}.{}", text("protected"), text("payload"));
-    let mut schemes = default_provider().signature_verification_algorithms.mapping.iter();
+    let mut schemes = testkit::tls::provider().signature_verification_algorithms.mapping.iter();
     let (_, algorithms) =
         schemes.find(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256).unwrap();
     let result = algorithms[0].verify_signature(&key, message.as_bytes(), &to_der(&decode("signature")));
@@ -134,9 +129,7 @@ impl MockCa {
     async fn start() -> Self {
         let ca = TestCa::new();
         let pair = ca.issue(&["127.0.0.1"]);
-        let config = ServerConfig::builder_with_provider(default_provider().into())
-            .with_safe_default_protocol_versions()
-            .unwrap()
+        let config = testkit::tls::server()
             .with_no_client_auth()
             .with_single_cert(pair.chain(), pair.private_key())
             .unwrap();

@@ -5,8 +5,7 @@ use std::{net::SocketAddr, path::Path, sync::Arc};
 use http::{Method, Response};
 use jiff::Timestamp;
 use rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring::default_provider,
+    RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
 };
 use serde_json::{Value, json};
@@ -95,9 +94,7 @@ async fn ping_member(member: SocketAddr, ca: &TestCa) -> StoreResponse {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).unwrap()).unwrap();
     let peer = ca.issue(&["peer"]);
-    let config = ClientConfig::builder_with_provider(default_provider().into())
-        .with_safe_default_protocol_versions()
-        .unwrap()
+    let config = testkit::tls::client()
         .with_root_certificates(roots)
         .with_client_auth_cert(peer.chain(), peer.private_key())
         .unwrap();

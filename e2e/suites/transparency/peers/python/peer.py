@@ -136,7 +136,7 @@ class Peer:
         self.servers.append(server)
         return f"127.0.0.1:{port}"
 
-    async def handle(self, _requests: object, context: "grpc.aio.ServicerContext[bytes, bytes]") -> None:
+    async def handle(self, _requests: object, context: grpc.aio.ServicerContext[bytes, bytes]) -> None:
         stream = ServerStream(context)
         self.calls[stream.headers["x-call"][0]].stream.set_result(stream)
         await stream.hold_handler()

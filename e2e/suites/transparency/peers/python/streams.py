@@ -23,7 +23,7 @@ def to_fields(metadata: Any) -> dict[str, list[str]]:
 
 
 class ClientStream:
-    def __init__(self, call: "grpc.aio.StreamStreamCall[bytes, bytes]") -> None:
+    def __init__(self, call: grpc.aio.StreamStreamCall[bytes, bytes]) -> None:
         self.call = call
 
     async def head(self) -> Json:
@@ -36,7 +36,7 @@ class ClientStream:
         """Returns the next message, or None once the call has ended for any reason."""
         try:
             message = await self.call.read()
-        except (grpc.aio.AioRpcError, asyncio.CancelledError):
+        except grpc.aio.AioRpcError, asyncio.CancelledError:
             return None
         return message if isinstance(message, bytes) else None
 
@@ -56,7 +56,7 @@ class ClientStream:
 
 
 class ServerStream:
-    def __init__(self, context: "grpc.aio.ServicerContext[bytes, bytes]") -> None:
+    def __init__(self, context: grpc.aio.ServicerContext[bytes, bytes]) -> None:
         self.context = context
         self.headers = to_fields(context.invocation_metadata())
         self.finished = asyncio.Event()

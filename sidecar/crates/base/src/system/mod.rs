@@ -4,6 +4,5 @@
 
 pub mod datagrams;
 pub(crate) mod lease;
-pub(crate) mod memory;
 pub mod options;
 pub mod readiness;

@@ -557,7 +557,7 @@ impl<D> OpenConnectionGuard<D> {
         // Check the limit before incrementing. An increment that is undone afterward would look to other
         // threads like a connection being closed.
         let increment = |count| (count < limit).then_some(count + 1);
-        backend.connections.fetch_update(SeqCst, SeqCst, increment).ok()?;
+        backend.connections.try_update(SeqCst, SeqCst, increment).ok()?;
         Some(Self(Arc::clone(backend)))
     }
 

@@ -49,7 +49,7 @@ impl RetryBudget {
         let debit = |balance: i64| {
             (balance >= REQUESTS_PER_EARNED_RETRY).then(|| balance - REQUESTS_PER_EARNED_RETRY)
         };
-        self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, debit).is_ok()
+        self.tokens.try_update(Ordering::Relaxed, Ordering::Relaxed, debit).is_ok()
     }
 
     fn refill(&self, now: Instant) {
@@ -69,7 +69,7 @@ impl RetryBudget {
         if claimed.is_ok() {
             let free = (free.min(MIN_RETRIES_PER_SECOND) as i64) * REQUESTS_PER_EARNED_RETRY;
             let add = |balance: i64| Some((balance + free).min(MAX_RETRY_BURST * REQUESTS_PER_EARNED_RETRY));
-            let _ = self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+            let _ = self.tokens.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         }
     }
 }

@@ -290,7 +290,8 @@ mod tests {
             let count = rng.usize(1..30);
             let rate = rng.usize(1..40);
             let failure = rng.choice([ClientError, ServerError, Abandoned, Refused, Interrupted]).unwrap();
-            let faulty = Some(rng.usize(..count)).filter(|_| rng.bool() && rate * 5 >= count);
+            let candidate = rng.usize(..count);
+            let faulty = (rng.bool() && rate * 5 >= count).then_some(candidate);
             let (diagnosis, picker) = (ListenerDiagnosis::new("web"), build_picker(&[&"u".repeat(count)]));
             let log = CallLog::default();
             let mut found = Vec::new();

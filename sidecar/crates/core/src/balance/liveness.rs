@@ -54,7 +54,7 @@ impl LivenessState {
     /// if it did.
     pub fn transition(&self, from: Liveness, to: Liveness, now: Instant) -> bool {
         self.0
-            .fetch_update(Relaxed, Relaxed, |bits| (decode(bits, now) == from).then(|| encode(to, now)))
+            .try_update(Relaxed, Relaxed, |bits| (decode(bits, now) == from).then(|| encode(to, now)))
             .is_ok()
     }
 

@@ -119,10 +119,12 @@ mod tests {
 
     #[tokio::test]
     async fn requests_share_one_connection() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let certified = rcgen::generate_simple_self_signed(["api.test".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
-        let tls = ServerConfig::builder().with_no_client_auth();
+        let tls = ServerConfig::builder_with_provider(Arc::clone(&sidecar_net::tls::PROVIDER))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let mut tls = tls.with_single_cert(vec![certified.cert.der().clone()], key).unwrap();
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -176,7 +178,6 @@ mod tests {
 
     #[tokio::test]
     async fn uses_sidecar_dns_resolver() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let directory = tempfile::tempdir().unwrap();
         let hosts = directory.path().join("hosts");
         std::fs::write(&hosts, "127.0.0.2 localhost\n").unwrap();

@@ -90,9 +90,9 @@ mod tests {
         world.network.blocked_links.clear();
         world.set_members(0, &members);
         world.run(60 * SECOND);
-        for host in 0..2 {
-            let node = world.hosts[host].node.as_ref().unwrap();
-            assert!(node.get(b"shared").is_none() && node.get(b"new").is_some(), "host {host}");
+        for (index, host) in world.hosts.iter().enumerate().take(2) {
+            let node = host.node.as_ref().unwrap();
+            assert!(node.get(b"shared").is_none() && node.get(b"new").is_some(), "host {index}");
         }
         // The key has been replicated, so deleting it now leaves a tombstone.
         world.with_node(0, |node, now| node.delete(now, b"new", WriteCondition::Always).unwrap());

@@ -26,7 +26,7 @@ impl Digester {
 
     pub(crate) fn entry_digest(&self, key_hash: u64, version: Version) -> Digest {
         let mut bytes = [0; 32];
-        for (part, number) in bytes.chunks_exact_mut(8).zip([
+        for (part, number) in bytes.as_chunks_mut::<8>().0.iter_mut().zip([
             key_hash,
             version.timestamp.0,
             version.boot_id,

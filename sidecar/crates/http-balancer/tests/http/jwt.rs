@@ -165,7 +165,7 @@ async fn rejects_forged_tokens() {
             ec.token_with_header(&json!({"alg": "ES256", "kid": "e", "crit": ["b64"]}), &claims),
         ),
         ("embedded jwk", other.token_with_header(&json!({"alg": "ES256", "jwk": other.jwk("e")}), &claims)),
-        ("tampered payload", format!("{head}.{}.{signature}", &head)),
+        ("tampered payload", format!("{head}.{}.{signature}", head)),
         ("empty token", String::new()),
         ("oversized token", "a".repeat(20_000)),
     ];

@@ -67,7 +67,7 @@ async fn tls_rotation_under_load_drops_no_requests() {
                 let response = client.get("/").await;
                 assert_eq!(response.status(), 200, "{}", response.text());
                 served[index].fetch_add(1, Ordering::Relaxed);
-                idle_client = Some(client).filter(|_| keep_alive);
+                idle_client = keep_alive.then_some(client);
             }
         }));
     }

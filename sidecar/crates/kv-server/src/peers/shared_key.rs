@@ -12,7 +12,6 @@ use ring::{
 };
 use rustls::{
     RootCertStore,
-    crypto::ring::default_provider,
     pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer},
     sign::CertifiedKey,
 };
@@ -88,7 +87,8 @@ impl SharedKey {
         let certificate =
             leaf.signed_by(&key, &Issuer::from_params(&params, &ca_key)).map_err(certificate_error)?;
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let certified = CertifiedKey::from_der(vec![certificate.der().clone()], key, &default_provider());
+        let certified =
+            CertifiedKey::from_der(vec![certificate.der().clone()], key, &sidecar_net::tls::PROVIDER);
         PeerTlsConfig::new(certified.map_err(tls_error)?, roots)
     }
 

@@ -8,9 +8,7 @@ use std::{
     },
 };
 
-use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, crypto::ring::default_provider, pki_types::ServerName,
-};
+use rustls::{ClientConnection, RootCertStore, pki_types::ServerName};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -22,11 +20,8 @@ use crate::support::{EchoBackend, TcpSidecar, backend_set, closed_address, wait_
 
 /// Returns a `ClientHello` for `name`, padded with `alpn_count` ALPN protocols.
 fn client_hello(name: &str, alpn_count: usize) -> Vec<u8> {
-    let mut config = ClientConfig::builder_with_provider(default_provider().into())
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(RootCertStore::empty())
-        .with_no_client_auth();
+    let mut config =
+        testkit::tls::client().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
     config.alpn_protocols =
         (0..alpn_count).map(|number| format!("protocol-{number:0>50}").into_bytes()).collect();
     let name = ServerName::try_from(name.to_owned()).unwrap();

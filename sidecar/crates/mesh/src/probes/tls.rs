@@ -5,14 +5,13 @@ use std::{error::Error, io, net::IpAddr, sync::Arc};
 use rustls::{
     ClientConfig, DigitallySignedStruct, InvalidMessage, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::ring,
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
-use sidecar_net::{Socket, Stream};
+use sidecar_net::{Socket, Stream, tls::PROVIDER};
 use tokio_rustls::TlsConnector;
 
 pub(super) async fn handshake(socket: Socket, ip: IpAddr, alpn: &[&[u8]]) -> io::Result<Stream> {
-    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()
@@ -65,7 +64,7 @@ impl ServerCertVerifier for AnyServer {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let mut schemes = ring::default_provider().signature_verification_algorithms.supported_schemes();
+        let mut schemes = PROVIDER.signature_verification_algorithms.supported_schemes();
         schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);
         schemes
     }

@@ -9,7 +9,7 @@ const ERROR_RESPONSE: u8 = b'E';
 
 /// Messages that may precede the key: Authentication, ParameterStatus, NoticeResponse and
 /// NegotiateProtocolVersion.
-const MESSAGE_TYPES_BEFORE_CANCEL_KEY: [u8; 4] = [b'R', b'S', b'N', b'v'];
+const MESSAGE_TYPES_BEFORE_CANCEL_KEY: [u8; 4] = *b"RSNv";
 
 /// Length of a message header: a type byte and a four-byte length.
 const HEADER_LEN: usize = 5;

@@ -1,7 +1,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use futures::{FutureExt, future::BoxFuture};
-use rustls::{ServerConfig, crypto::ring::default_provider, pki_types::PrivateKeyDer};
+use rustls::{ServerConfig, pki_types::PrivateKeyDer};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -101,7 +101,7 @@ async fn failed_request_closes_its_connection() {
 fn tls_pair(name: &str) -> (TlsAcceptor, TlsPeer) {
     let certified = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
-    let config = ServerConfig::builder_with_provider(default_provider().into())
+    let config = ServerConfig::builder_with_provider(Arc::clone(&crate::tls::PROVIDER))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

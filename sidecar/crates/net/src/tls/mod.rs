@@ -57,7 +57,8 @@ pub use trust::system_ca_bundle;
 pub use workload::{IdentityCertificate, IdentityCredentials, IdentityFiles, MutualTls, WorkloadIdentity};
 
 /// The default crypto provider.
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, which `POST_QUANTUM_PROVIDER` adds")]
     let mut provider = rustls::crypto::ring::default_provider();
     let rank = |suite: &SupportedCipherSuite| {
         (suite.tls13().is_none(), !PREFERRED_CIPHER_SUITES.contains(&suite.suite()))

@@ -171,7 +171,7 @@ impl Segment {
 
     /// Protects the segment from eviction. Returns `None` if it is too late for that.
     pub(super) fn pin(self: &Arc<Self>) -> Option<SegmentPin> {
-        self.pin_count.fetch_update(SeqCst, SeqCst, |count| count.checked_add(1)).ok()?;
+        self.pin_count.try_update(SeqCst, SeqCst, |count| count.checked_add(1)).ok()?;
         Some(SegmentPin(Arc::clone(self)))
     }
 

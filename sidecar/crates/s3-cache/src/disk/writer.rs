@@ -95,7 +95,7 @@ impl Chunk {
         let store = &registration.store;
         let budget = store.settings.load().fill_memory;
         let reserve = |used| (used < budget).then_some(used + max_len as u64 + CHUNK_OVERHEAD_BYTES);
-        store.fill_memory_in_use.fetch_update(Relaxed, Relaxed, reserve).ok()?;
+        store.fill_memory_in_use.try_update(Relaxed, Relaxed, reserve).ok()?;
         Some(Self {
             registration: Arc::clone(registration),
             start,

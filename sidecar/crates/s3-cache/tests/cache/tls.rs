@@ -5,8 +5,7 @@ use std::{fs, sync::Arc};
 use crds::config;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use rustls::{
-    ServerConfig,
-    crypto::ring::{default_provider, sign::any_supported_type},
+    crypto::ring::sign::any_supported_type,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -26,8 +25,8 @@ pub(crate) async fn start_store(authority: &TestCa) -> MockS3 {
 async fn start_store_with_cert(certificate: &str, key: &str) -> MockS3 {
     let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
-    let config = ServerConfig::builder_with_provider(default_provider().into());
-    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let config = testkit::tls::server();
+    let config = config.with_no_client_auth();
     // Bypass the builder's key consistency check, which cannot parse X.509 v1 certificates.
     let certified = CertifiedKey::new(chain, any_supported_type(&key).unwrap());
     MockS3::start_tls(config.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))).await

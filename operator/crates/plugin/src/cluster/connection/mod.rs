@@ -39,9 +39,6 @@ struct TransportError {
 
 /// Creates a client. Sends no request.
 pub(crate) fn connect(args: &ConnectionArgs) -> Result<Connection, ConnectionError> {
-    // Install the rustls crypto provider explicitly. Otherwise the first dependency to use rustls would
-    // choose it.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let config = kubeconfig::resolve(&load_kubeconfig(args)?, args, &ProxyEnvironment::from_env())?;
     let namespace = args.namespace().unwrap_or(&config.default_namespace).to_owned();
     let client = build_client(config, args.request_timeout())?;

@@ -34,7 +34,6 @@ pub(super) struct FakeApi {
 impl FakeApi {
     /// Starts a server with a script. Once the script is exhausted, requests hang.
     pub(super) async fn start(script: impl IntoIterator<Item = ScriptedReply>) -> (Self, Arc<Cluster>) {
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let fake = Self { script: Arc::new(Mutex::new(script.into_iter().collect())), ..Self::default() };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

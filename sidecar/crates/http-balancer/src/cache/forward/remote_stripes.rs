@@ -144,7 +144,7 @@ impl RemoteStripes {
         let stripe_end = self.stripe_at(offset, resume).end;
         let mut handover = Handover { responses: Vec::new(), is_complete: false, stripe_end };
         self.opened.retain(|stripe| stripe.start >= offset);
-        let mut next = Some(offset).filter(|_| self.opened.iter().all(|stripe| stripe.start != offset));
+        let mut next = self.opened.iter().all(|stripe| stripe.start != offset).then_some(offset);
         self.checked_end = self.checked_end.max(stripe_end);
         loop {
             if let Some(start) = next {

@@ -18,7 +18,6 @@ use crds::config::{
 };
 use rustls::{
     ClientConfig, HandshakeKind, ProtocolVersion, RootCertStore, ServerConfig, SupportedProtocolVersion,
-    crypto::ring::default_provider,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
     server::WebPkiClientVerifier,
 };
@@ -150,16 +149,14 @@ pub(crate) fn server_config_with_versions(
     pair: &CertKeyPair,
     client_ca: Option<&TestCa>,
 ) -> ServerConfig {
-    let builder = ServerConfig::builder_with_provider(default_provider().into());
-    let builder = builder.with_protocol_versions(versions).unwrap();
+    let builder = ServerConfig::builder_with_provider(testkit::tls::provider())
+        .with_protocol_versions(versions)
+        .unwrap();
     let builder = match client_ca {
         Some(ca) => builder.with_client_cert_verifier(
-            WebPkiClientVerifier::builder_with_provider(
-                root_store(&ca.pem).into(),
-                default_provider().into(),
-            )
-            .build()
-            .unwrap(),
+            WebPkiClientVerifier::builder_with_provider(root_store(&ca.pem).into(), testkit::tls::provider())
+                .build()
+                .unwrap(),
         ),
         None => builder.with_no_client_auth(),
     };
@@ -263,7 +260,7 @@ impl TlsTestClient {
     }
 
     pub(crate) fn config(&self) -> ClientConfig {
-        let builder = ClientConfig::builder_with_provider(default_provider().into())
+        let builder = ClientConfig::builder_with_provider(testkit::tls::provider())
             .with_protocol_versions(&self.versions)
             .unwrap()
             .with_root_certificates(root_store(&self.ca_pem));

@@ -45,7 +45,7 @@ async fn assert_cancel_routing(
     connect: impl AsyncFn() -> Box<dyn AsyncStream>,
     servers: [&MockPostgres; 2],
 ) {
-    let (streams, [a, b]) = open_sessions(&connect, [b'a', b'b']).await;
+    let (streams, [a, b]) = open_sessions(&connect, *b"ab").await;
     for key in [b, a, b] {
         send_cancel(&mut connect().await, key).await;
     }
@@ -118,7 +118,7 @@ async fn plaintext_cancel_works_for_tls_session() {
         assert_eq!(negotiate(&mut stream, SSL_REQUEST).await, b'S');
         Box::new(files.client_handshake(stream, &[]).await.unwrap()) as Box<dyn AsyncStream>
     };
-    let (_streams, [_, key]) = open_sessions(connect, [b'a', b'b']).await;
+    let (_streams, [_, key]) = open_sessions(connect, *b"ab").await;
     // psql sends cancel requests in plaintext before version 17.
     send_cancel(&mut sidecar.connect().await, key).await;
     assert_eq!((a.canceled_keys(), b.canceled_keys()), (vec![], vec![key]));
