@@ -113,8 +113,8 @@ pub struct KvBucketSettings {
     #[schemars(length(min = 1, max = 64))]
     pub region: String,
 
-    /// Folder in the bucket, under which each store has its own. In a policy, it defaults to the UID of the namespace
-    /// `kube-system`, so that clusters do not share their data.
+    /// Folder in the bucket, under which each store has its own. If a policy omits it, the operator uses the UID of
+    /// the namespace `kube-system`, so that clusters do not share their data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub prefix: Option<String>,

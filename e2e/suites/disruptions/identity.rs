@@ -64,7 +64,7 @@ pub(crate) async fn restarted_sidecar_keeps_identity(ns: &Namespace, outage: Out
 async fn replace_ca(ns: &Namespace) -> Result<()> {
     let load = start_authorized_client(ns).await?;
     let secrets: Api<Secret> = Api::namespaced(ns.cluster.client.clone(), Operator::NAMESPACE);
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut next = CertificateParams::default();
     next.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     next.distinguished_name.push(DnType::CommonName, "next");

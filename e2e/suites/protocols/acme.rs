@@ -192,7 +192,7 @@ fn shared_account_key_answers_peer_challenges() -> Result<()> {
     let state_dir = tempfile::tempdir()?;
     let other = tempfile::tempdir()?;
     let key = state_dir.path().join("key");
-    fs::write(&key, rcgen::KeyPair::generate()?.serialize_pem())?;
+    fs::write(&key, rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem())?;
     let acme = |host: &str| {
         let directory = pebble.acme_settings("directory");
         format!("hosts: [{host}], email: {host}@example.com, accountKeyFile: {}, {directory}", key.display())

@@ -234,11 +234,11 @@ fn etcd_certificates() -> Result<Value> {
     let mut ca = CertificateParams::new(Vec::new())?;
     ca.distinguished_name.push(DnType::CommonName, "etcd");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca_key = KeyPair::generate()?;
+    let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut files = json!({"ca.crt": ca.self_signed(&ca_key)?.pem()});
     let issuer = Issuer::new(ca, ca_key);
     for member in ["etcd-0", "etcd-1", "etcd-2"] {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = CertificateParams::new([format!("{member}.etcd")])?.signed_by(&key, &issuer)?;
         files[format!("{member}.crt")] = json!(certificate.pem());
         files[format!("{member}.key")] = json!(key.serialize_pem());

@@ -81,8 +81,8 @@ fn tls_secrets(name: String) -> Result<[Value; 2]> {
     let mut ca = CertificateParams::new(Vec::new())?;
     ca.distinguished_name.push(DnType::CommonName, "tests");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca_key = KeyPair::generate()?;
-    let key = KeyPair::generate()?;
+    let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let trusted = ca.self_signed(&ca_key)?.pem();
     let certificate = CertificateParams::new([name])?.signed_by(&key, &Issuer::new(ca, ca_key))?.pem();
     let server = json!({"tls.crt": certificate, "tls.key": key.serialize_pem()});

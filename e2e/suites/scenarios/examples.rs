@@ -210,7 +210,7 @@ fn example_secrets(ca: &TestCa, namespace: &str, days: u32) -> Result<Vec<Value>
         let mut params = CertificateParams::new(vec![host])?;
         params.not_after =
             (std::time::SystemTime::now() + Duration::from_secs(u64::from(days) * 86_400)).into();
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = ca.sign(&key, &params);
         let data = json!({"tls.crt": certificate, "tls.key": key.serialize_pem()});
         Ok(secret(name, "kubernetes.io/tls", data))

@@ -222,7 +222,7 @@ fn http_get(path: &str) -> anyhow::Result<http::Request<Vec<u8>>> {
 
 /// Writes the ServiceAccount signing keys and the admin token file.
 fn write_credentials(directory: &Path) -> anyhow::Result<()> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     std::fs::write(directory.join("sa.key"), key.serialize_pem())?;
     std::fs::write(directory.join("sa.pub"), key.public_key_pem())?;
     std::fs::write(directory.join("tokens.csv"), format!("{ADMIN_TOKEN},admin,admin,system:masters\n"))?;

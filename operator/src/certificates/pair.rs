@@ -92,7 +92,7 @@ pub(crate) struct CertKeyPair {
 impl CertKeyPair {
     /// Generates a self-signed CA that can sign only leaves. Its common name starts with `name_prefix`.
     pub(crate) fn generate_ca(name_prefix: &str, validity: ValidityPeriod) -> Result<Self, CertError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut parameters = base_cert_params(validity);
         // CAs that are trusted at the same time need distinct names, or a verifier may pick the wrong one.
         let digest = Sha256::digest(key.subject_public_key_info());
@@ -133,7 +133,7 @@ impl CertKeyPair {
         names: &[String],
         validity: ValidityPeriod,
     ) -> Result<Self, CertError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let not_after = validity.not_after.min(self.validity.not_after);
         let mut parameters = base_cert_params(ValidityPeriod { not_after, ..validity });
         parameters.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;

@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn rejects_malformed_or_tampered_csr() {
-        let valid = csr_pem(&KeyPair::generate().unwrap());
+        let valid = csr_pem(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         for body in ["", "certificate, please", &valid[..valid.len() / 2], &valid.replace("REQUEST", "")] {
             assert_eq!(parse(body.as_bytes()).err(), Some(CsrError::Malformed), "{body}");
         }

@@ -249,7 +249,7 @@ mod tests {
     #[tokio::test]
     async fn certificate_has_expected_sans_and_validity() {
         let signer = signer();
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let cas = CaSet::generate("CA", 365 * DAY, NOW).unwrap();
         signer.load(&cas, NOW).unwrap();
         let first = signer.sign(&subject(), &key, NOW).unwrap();
@@ -283,7 +283,7 @@ mod tests {
     #[tokio::test]
     async fn appends_intermediate_ca_to_chain() {
         let root = CaSet::generate("root", 365 * DAY, NOW).unwrap().current;
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut team = base_cert_params(ValidityPeriod::starting_at(NOW, 365 * DAY));
         team.distinguished_name.push(DnType::CommonName, "team");
         team.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -292,7 +292,9 @@ mod tests {
         for (current, expected_chain) in [(team.clone(), &*team.certificate), (root, "")] {
             let signer = signer();
             signer.load(&CaSet { current, next: None, old: None }, NOW).unwrap();
-            let chain = signer.sign(&subject(), &KeyPair::generate().unwrap(), NOW).unwrap();
+            let chain = signer
+                .sign(&subject(), &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), NOW)
+                .unwrap();
             assert_eq!(chain.split_once("-----END CERTIFICATE-----\n").unwrap().1, expected_chain);
         }
     }
@@ -300,7 +302,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stops_signing_when_ca_is_stale() {
         let signer = signer();
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         assert!(matches!(signer.sign(&subject(), &key, NOW), Err(SignError::CaUnavailable)));
         let cas = CaSet::generate("CA", 365 * DAY, NOW).unwrap();
         signer.load(&cas, NOW).unwrap();

@@ -72,7 +72,7 @@ impl TestRelay {
         let roots = parse_der_certificates(&self.cas.trust_bundle());
         config.root_cert = Some(roots);
         if let Some((namespace, policy)) = policy {
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let subject = CertSubject {
                 namespace: namespace.to_owned(),
                 service_account: "web".to_owned(),

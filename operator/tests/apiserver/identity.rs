@@ -123,7 +123,9 @@ async fn replicas_issue_only_to_injected_pods() -> anyhow::Result<()> {
     Api::<Pod>::namespaced(admin.clone(), &ns).patch("injected", &Default::default(), &label).await?;
     create_web_pod(&admin, &ns, "bare", json!({})).await?;
     create_web_pod(&admin, &ns, "gone", injected).await?;
-    let csr = CertificateParams::default().serialize_request(&KeyPair::generate()?)?.pem()?;
+    let csr = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .pem()?;
     let audience = "sidecar.io/identity";
     let valid_token = projected_token(&admin, &ns, "injected", audience).await?;
     let deleted_pod_token = projected_token(&admin, &ns, "gone", audience).await?;
@@ -194,7 +196,7 @@ async fn replicas_issue_only_to_injected_pods() -> anyhow::Result<()> {
 #[tokio::test]
 async fn user_provided_ca_replaces_generated_ca() -> anyhow::Result<()> {
     let (_, admin) = cluster_with_controller().await?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut ca_params = CertificateParams::default();
     ca_params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     ca_params.key_usages = vec![KeyUsagePurpose::KeyCertSign];

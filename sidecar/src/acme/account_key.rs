@@ -73,7 +73,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().to_str().unwrap();
         for (pem, is_valid) in [
-            (KeyPair::generate().unwrap().serialize_pem(), true),
+            (KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem(), true),
             (KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap().serialize_pem(), false),
             ("no key".to_owned(), false),
         ] {

@@ -189,7 +189,10 @@ impl AcmeFixture {
         let authority = Arc::new(FakeCa {
             http: http.clone(),
             url: format!("https://{}", listener.local_addr().unwrap()),
-            issuer: Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap()),
+            issuer: Issuer::new(
+                CertificateParams::default(),
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            ),
             state: Mutex::default(),
         });
         let acceptor = TlsAcceptor::from(Arc::new(config));
@@ -235,7 +238,7 @@ impl AcmeFixture {
         let mut params = CertificateParams::new(["a.test".to_owned()]).unwrap();
         (params.not_before, params.not_after) = (days_from_now(from).into(), days_from_now(until).into());
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = key.serialize_pem() + &params.self_signed(&key).unwrap().pem();
         fs::create_dir_all(self.certificate_path().parent().unwrap()).unwrap();
         fs::write(self.certificate_path(), &pem).unwrap();
@@ -339,7 +342,8 @@ async fn corrected_settings_end_backoff() {
         assert!(fixture.ensure_certificate_for(&host).await.unwrap().contains("does not contain a PEM"));
     }
     assert_eq!(fixture.ca.state.lock().directory_requests, 1, "the same settings should wait");
-    fs::write(key.path(), KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    fs::write(key.path(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem())
+        .unwrap();
     assert_eq!(
         (fixture.ensure_certificate_for(&host).await, fixture.account_and_order_counts()),
         (None, [1, 1])
@@ -426,7 +430,8 @@ async fn new_account_key_creates_new_account() {
     let fixture = AcmeFixture::start().await;
     assert_eq!((fixture.ensure_certificate().await, fixture.account_and_order_counts()), (None, [1, 1]));
     let key = tempfile::NamedTempFile::new().unwrap();
-    fs::write(key.path(), KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    fs::write(key.path(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem())
+        .unwrap();
     let account_key_file = key.path().to_str().map(str::to_owned);
     let settings = Acme { account_key_file, ..Acme::clone(&fixture.host.settings) };
     fs::remove_file(fixture.certificate_path()).unwrap();
@@ -469,7 +474,11 @@ async fn reloads_shared_account_key() {
         public_addresses: Arc::default(),
     }]);
     for _ in 0..2 {
-        fs::write(file.path(), KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        fs::write(
+            file.path(),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem(),
+        )
+        .unwrap();
         let thumbprint = AccountKey::read(file.path().to_str().unwrap()).unwrap().thumbprint();
         manager.0.reload_shared_account_key();
         assert!(format!("{http:?}").contains(&thumbprint));

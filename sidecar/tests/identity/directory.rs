@@ -49,7 +49,10 @@ impl IdentityDir {
     /// trusts that CA.
     pub(crate) fn new(path: &Path, authority: &TestCa, account: &str) -> Self {
         fs::create_dir_all(path).unwrap();
-        let directory = Self { path: path.to_owned(), key: KeyPair::generate().unwrap() };
+        let directory = Self {
+            path: path.to_owned(),
+            key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        };
         directory.write_atomically("tls.key", &directory.key.serialize_pem());
         directory.write_ca_bundle(&[authority]);
         directory.issue_certificate(authority, &cert_params(account));

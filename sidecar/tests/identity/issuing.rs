@@ -72,7 +72,7 @@ impl MockIssuer {
 }
 
 fn server_tls_config(authority: &TestCa) -> Arc<ServerConfig> {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::default();
     params.subject_alt_names.push(SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST)));
     let chain = vec![CertificateDer::from_pem_slice(authority.sign(&key, &params).as_bytes()).unwrap()];
@@ -221,7 +221,7 @@ async fn retry_and_count_failed_certificate_requests() {
             }
             // Return a certificate for the wrong key.
             2 => {
-                let other = KeyPair::generate().unwrap();
+                let other = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
                 Response::new(signer.sign(&other, &cert_params("shop/web")).into_bytes().into())
             }
             _ => sign(request),

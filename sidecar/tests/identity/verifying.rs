@@ -95,7 +95,7 @@ async fn tls_accepts_only_listed_accounts() {
 type CertAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn issue_cert(authority: &TestCa, params: &CertificateParams) -> CertAndKey {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = authority.sign(&key, params);
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
     (vec![certificate], PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap())

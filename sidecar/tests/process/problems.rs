@@ -123,7 +123,7 @@ fn deleted_configuration_is_reported_until_it_is_restored() {
 
 #[test]
 fn failed_handshakes_are_blamed_on_certificate_while_it_is_expired() {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
     let issue = |last_year| {
         let mut parameters = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();

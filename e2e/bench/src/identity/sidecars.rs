@@ -35,7 +35,7 @@ pub(crate) struct SidecarFleet {
 
 impl SidecarFleet {
     pub(crate) fn new(endpoint: SocketAddr, ca_pem: &[u8]) -> Result<Self, BenchError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut config = tls_config_builder(ca_pem)?.with_no_client_auth();
         // Every sidecar is new, so none has a session to resume.
         config.resumption = Resumption::disabled();

@@ -50,7 +50,7 @@ async fn request_certificate(endpoint: &TestIssuer, address: std::net::SocketAdd
 #[tokio::test]
 async fn issued_certificate_works_for_mutual_tls() {
     let endpoint = TestIssuer::new();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let shutdown = CancellationToken::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -94,7 +94,7 @@ async fn issued_certificate_works_for_mutual_tls() {
 #[tokio::test]
 async fn looks_up_uncached_pod() {
     let endpoint = TestIssuer::new();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let (status, _, chain) = endpoint.post("Bearer web/new/u-1", csr(&key)).await;
     assert_eq!(status, StatusCode::OK, "{chain}");
     let certificate = CertificateDer::from_pem_slice(chain.as_bytes()).unwrap();
@@ -106,7 +106,7 @@ async fn looks_up_uncached_pod() {
 #[tokio::test]
 async fn group_name_derives_from_policy() {
     let endpoint = TestIssuer::new();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     for (pod, group) in [
         ("web", "front.shop.group.sidecar.io"),
         ("of-cluster", "base.shop.cluster-group.sidecar.io"),
@@ -131,7 +131,13 @@ async fn meshed_pod_waits_briefly_for_its_address() {
     }
     let seconds_to_issue = async |token: &str| {
         let started = tokio::time::Instant::now();
-        assert_eq!(endpoint.post(token, csr(&KeyPair::generate().unwrap())).await.0, StatusCode::OK);
+        assert_eq!(
+            endpoint
+                .post(token, csr(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()))
+                .await
+                .0,
+            StatusCode::OK
+        );
         started.elapsed().as_secs()
     };
     assert_eq!(seconds_to_issue("Bearer web/web/u-1").await, 0, "this pod is not meshed");

@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test]
 async fn bad_requests_are_explained_and_counted() {
     let endpoint = TestIssuer::new();
-    let valid = csr(&KeyPair::generate().unwrap());
+    let valid = csr(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let weak = include_str!("rsa-1024.csr").to_owned();
     let large = format!("{valid}{}", " ".repeat(16 << 10));
     for (token, body, status, text, cause) in [
@@ -37,7 +37,7 @@ async fn bad_requests_are_explained_and_counted() {
 #[tokio::test(start_paused = true)]
 async fn timeout_on_unresponsive_api_server() {
     let endpoint = TestIssuer::new();
-    let csr = csr(&KeyPair::generate().unwrap());
+    let csr = csr(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let started = tokio::time::Instant::now();
     let requests = (0..100).map(|_| endpoint.post("Bearer silence", csr.clone()));
     let responses = futures::future::join_all(requests).await;

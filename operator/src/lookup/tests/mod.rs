@@ -193,6 +193,7 @@ fn certificate(policy: &str) -> PeerCertificate {
         policy: policy.to_owned(),
         stores: vec!["store".to_owned()],
     };
-    let pem = signer.sign(&subject, &KeyPair::generate().unwrap(), now).unwrap();
+    let pem =
+        signer.sign(&subject, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), now).unwrap();
     PeerCertificate(CertificateDer::from_pem_slice(pem.as_bytes()).unwrap())
 }

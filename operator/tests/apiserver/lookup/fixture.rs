@@ -104,7 +104,7 @@ impl MeshNamespace {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(&data.get("ca.crt").context("no CA")?.0)?)?;
         let tls = testkit::tls::client().with_root_certificates(roots);
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let request = Request::post(format!("https://{ISSUER_HOST}{ISSUE_CERTIFICATE_PATH}"))
             .header("authorization", format!("Bearer {}", self.token))
             .body(CertificateParams::default().serialize_request(&key)?.pem()?.into())?;

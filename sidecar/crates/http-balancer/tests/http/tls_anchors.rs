@@ -117,7 +117,7 @@ async fn pinned_tls_certificate_valid_only_for_its_names() {
 fn self_signed(customize: impl FnOnce(&mut CertificateParams)) -> CertKeyPair {
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     customize(&mut params);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     CertKeyPair { certificate: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }
 }
 

@@ -79,7 +79,7 @@ impl SharedKey {
             .add(params.self_signed(&ca_key).map_err(certificate_error)?.der().clone())
             .map_err(tls_error)?;
 
-        let key = KeyPair::generate().map_err(certificate_error)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?;
         let mut leaf = self::certificate_params("key-value peer").map_err(certificate_error)?;
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         leaf.extended_key_usages =

@@ -163,7 +163,7 @@ async fn shutdown_waits_for_unreplicated_writes() {
 #[tokio::test]
 async fn peer_certificate_exports_expiry_metric() {
     let authority = TestCa::named("peers");
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let write_file = |name: &str, content: &str| {
         let path = directory.path().join(name);

@@ -30,7 +30,7 @@ impl AlpnChallenge {
     pub fn publish(&self, host: &str, digest: &[u8]) -> Result<(), Problem> {
         let mut params = CertificateParams::new([host.to_owned()]).map_err(certificate_error)?;
         params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
-        let key = KeyPair::generate().map_err(certificate_error)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?;
         let certificate = params.self_signed(&key).map_err(certificate_error)?;
         let key: PrivateKeyDer<'static> = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
         // Load the key without checking that it matches the certificate. That check would fail, because

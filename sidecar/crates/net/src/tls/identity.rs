@@ -98,7 +98,8 @@ mod tests {
         ] {
             params.subject_alt_names.push(san);
         }
-        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let certificate =
+            params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap();
         let expected = CertificateNames {
             subject: "O=Example, CN=spark".into(),
             common_name: Some("spark".into()),

@@ -196,7 +196,7 @@ mod tests {
         let pem = certificate.pem();
         let der = certificate.der();
         let pem = pem.trim_end();
-        let key = KeyPair::generate().unwrap().serialize_pem();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
         let key = key.trim_end();
         let lines = pem.lines().count();
         let two = |second: usize| Ok(vec![(1, SectionKind::Certificate), (second, SectionKind::Certificate)]);

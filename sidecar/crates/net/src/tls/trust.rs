@@ -90,7 +90,7 @@ mod tests {
     fn generate_ca() -> (CertificateDer<'static>, Issuer<'static, KeyPair>) {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.self_signed(&key).unwrap().der().clone();
         (certificate, Issuer::new(params, key))
     }
@@ -105,7 +105,9 @@ mod tests {
         let name = ServerName::try_from("peer").unwrap();
         for (issuer, expected) in [(trusted_ca, true), (other_ca, false)] {
             let params = CertificateParams::new(vec!["peer".to_owned()]).unwrap();
-            let certificate = params.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
+            let certificate = params
+                .signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &issuer)
+                .unwrap();
             let verified = verifier.verify_server_cert(certificate.der(), &[], &name, &[], UnixTime::now());
             assert_eq!(verified.is_ok(), expected);
         }

@@ -17,7 +17,7 @@ use crate::support::{cache_settings, with_step_timeout};
 
 /// Starts a store with a certificate for `localhost` issued by `authority`.
 pub(crate) async fn start_store(authority: &TestCa) -> MockS3 {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let chain = authority.sign(&key, &CertificateParams::new(vec!["localhost".to_owned()]).unwrap());
     start_store_with_cert(&chain, &key.serialize_pem()).await
 }
@@ -61,7 +61,7 @@ async fn probe_error(s3: &MockS3, ca_pem: &str) -> Option<String> {
 async fn tls_accepts_self_signed_and_v1_certificates() {
     // As for backends: a self-signed CA certificate, as created by `openssl req -x509`, and an X.509 v1
     // certificate.
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let self_signed = params.self_signed(&key).unwrap().pem();

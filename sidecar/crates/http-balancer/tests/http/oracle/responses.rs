@@ -44,7 +44,7 @@ const RESPONSE_CASES: &[(&str, &str, Option<&str>)] = &[
     (
         "GET",
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 9\r\n\r\n2\r\nok\r\n0\r\n\r\n",
-        Some("hyper's client decodes the chunks, but its server then forwards Content-Length"),
+        None,
     ),
     ("GET", "HTTP/1.1 200 OK\r\n\r\nok", None),
     ("GET", "HTTP/1.0 200 OK\r\n\r\nok", None),
