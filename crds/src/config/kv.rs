@@ -105,7 +105,7 @@ pub struct KvPeers {
     #[serde(default, skip_serializing_if = "is_default")]
     pub plain_text: bool,
 
-    /// Time after which a new store starts without the data of peers that do not respond. If unset, it waits for them.
+    /// Time after which a new store becomes ready, though silent peers may have keys that it lacks. If unset, it waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync_timeout: Option<Duration>,
 }

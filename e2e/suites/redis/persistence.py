@@ -108,10 +108,16 @@ def importing(stack: ExitStack, sidecar: str) -> None:
     expected = dump(valkey.port)
     valkey.client.rpush("jobs", 1)
     valkey.client.set("huge", bytes(2 << 20))
+    valkey.client.hset("codes", mapping={"lasting": 1, "expiring": 2})
+    valkey.client.hexpire("codes", 900, "expiring")
     command = [sidecar, "kv", "import", f"redis://localhost:{valkey.port}", f"--redis-port={stores[0].port}"]
     refused = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
-    assert refused.returncode == 1 and all(word in refused.stderr for word in ["jobs", "huge", "2 keys"]), refused
+    assert refused.returncode == 1, refused
+    assert all(word in refused.stderr for word in ["jobs", "huge", "codes", "3 keys"]), refused
     assert not dump(stores[1].port)
+
+    output(*command[:3], f"valkey://localhost:{valkey.port}/3", command[4])
+    assert dump(stores[1].port) == {name: key for name, key in expected.items() if name[0] == 3}
 
     output(*command, "--skip-unsupported")
     assert dump(stores[1].port) == expected
@@ -175,6 +181,19 @@ def killed(stack: ExitStack, sidecar: str) -> None:
     assert dump(group.stores[2].port) == expected
 
 
+def last_store(stack: ExitStack, sidecar: str) -> None:
+    """Stops the stores one by one. The last one has a write that only the bucket can take."""
+    group = Group(stack, sidecar)
+    for store in group.stores[:2]:
+        store.stop()
+    last = group.stores[2]
+    last.client.set("last", 1)
+    last.process.terminate()
+    assert last.process.wait(15) == 0
+    group.start(group.stores)
+    assert group.stores[0].client.get("last") == b"1"
+
+
 def restore(stack: ExitStack, sidecar: str) -> None:
     """Times the start of three full stores from the bucket, with small values and with large ones."""
     for size in (100, 10_000):
@@ -218,7 +237,7 @@ def churn(stack: ExitStack, sidecar: str) -> None:
     assert not status["problems"]
 
 
-TESTS = {test.__name__: test for test in (churn, gitea, importing, killed, restore)}
+TESTS = {test.__name__: test for test in (churn, gitea, importing, killed, last_store, restore)}
 for test_name in sys.argv[2:]:
     with ExitStack() as servers:
         TESTS[test_name](servers, sys.argv[1])

@@ -190,7 +190,7 @@ impl Services {
             reasons.push(format!("listener {name}: waiting for backend discovery"));
         }
         if !self.listeners.kv_service().is_ready() {
-            reasons.push("the key-value store has not synced with its peers yet".to_owned());
+            reasons.push("the key-value store has not synced yet".to_owned());
             reasons.extend(remarks(&self.listeners.kv_service().problems()));
         }
         if self.identity.is_required_but_missing() {

@@ -54,7 +54,9 @@ pub struct RedisImportArgs {
 
 /// Returns the source of an import if that is a Redis server and not a file.
 pub fn redis_url(source: &Path) -> Option<&str> {
-    source.to_str().filter(|text| text.starts_with("redis://") || text.starts_with("rediss://"))
+    source
+        .to_str()
+        .filter(|text| matches!(text.split_once("://"), Some(("redis" | "rediss" | "valkey" | "valkeys", _))))
 }
 
 #[derive(Debug)]

@@ -111,8 +111,8 @@ impl StoreProblems {
                     pluralize(peers.len(), "peer", "peers"),
                     peers[0]
                 );
-                let discard =
-                    "to discard the data, delete those pods, or without Kubernetes set --sync-timeout";
+                let discard = "to discard the data, delete those pods, or without Kubernetes remove them from the peers; \
+                     --sync-timeout only makes the store ready";
                 (
                     Problem::new(message, format!("{connectivity}; {discard}")),
                     Severity::Error,

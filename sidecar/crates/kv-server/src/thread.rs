@@ -398,17 +398,25 @@ async fn replicate_and_snapshot(
     snapshot: Option<impl Future<Output = ()>>,
     archive: Option<Rc<Archive<S3Bucket>>>,
 ) {
-    let replication = async {
+    let handover = async {
         let status = local.node().status(local.now());
-        if status.members > 0 || status.is_primary && status.connected_peers > 0 {
+        let has_peers = status.members > 0 || status.is_primary && status.connected_peers > 0;
+        if has_peers {
             leave(&mut local.node(), local.now());
             local.on_node_changed();
             local.wake_for_output(&local.node());
-            local.wait_for(|node| node.is_leave_complete().then_some(())).await;
         }
+        let upload = OptionFuture::from(archive.as_ref().map(|archive| archive.save_before_exit()));
+        let is_in_bucket = upload.await.is_some();
+        // Peers that are not connected get the writes from the bucket.
+        let is_done = |node: &Node| {
+            !has_peers
+                || node.is_leave_complete()
+                || is_in_bucket && node.status(local.now()).connected_peers == 0
+        };
+        local.wait_for(|node| is_done(node).then_some(())).await;
     };
-    let upload = OptionFuture::from(archive.as_ref().map(|archive| archive.save_before_exit()));
-    tokio::join!(OptionFuture::from(snapshot), upload, replication);
+    tokio::join!(OptionFuture::from(snapshot), handover);
 }
 
 async fn put_if_absent_and_replicate(

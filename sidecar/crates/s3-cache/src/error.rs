@@ -56,37 +56,38 @@ impl From<&StoreError> for Problem {
         let (message, remedy) = match error {
             StoreError::Down => ("the store failed earlier and is bypassed until it recovers".to_owned(), ""),
             StoreError::TimedOut(timeout) => (
-                format!("the store did not respond within {} ms", timeout.as_millis()),
-                "check its load, or raise the cache's timeout",
+                format!("the object store did not respond within {} ms", timeout.as_millis()),
+                "check its load; for a cache, you can also raise `timeout`",
             ),
             StoreError::Unreachable(reason) => (
-                format!("the store is unreachable ({reason})"),
+                format!("the object store is unreachable ({reason})"),
                 "check the endpoint and that the pod can reach it",
             ),
             StoreError::NoSuchBucket => {
                 ("the bucket does not exist".to_owned(), "create it, or correct the name")
             }
             StoreError::AccessDenied(reason) => (
-                format!("the store rejected the credentials ({reason})"),
+                format!("the object store rejected the credentials ({reason})"),
                 "check that they are valid and allow read, write, delete and list",
             ),
             StoreError::ClockSkew(reason) => (
-                format!("the store's clock differs from the local clock ({reason})"),
+                format!("the object store's clock differs from the local clock ({reason})"),
                 "correct the clock of the store or of the node",
             ),
             StoreError::WrongRegion(reason) => {
                 (format!("the bucket is in another region ({reason})"), "set `region` to match")
             }
             StoreError::VirtualHostRequired(reason) => (
-                format!("the store requires virtual-hosted-style addressing ({reason})"),
+                format!("the object store requires virtual-hosted-style addressing ({reason})"),
                 "set the cache's addressing to VirtualHost",
             ),
             StoreError::Full(reason) => {
-                (format!("the store is full ({reason})"), "add storage, or lower the cache's capacity")
+                (format!("the object store is full ({reason})"), "add storage, or lower the cache's capacity")
             }
-            StoreError::Failed { status, code } => {
-                (format!("the store returned {status} {code}"), "see its log for details")
-            }
+            StoreError::Failed { status, code } => (
+                format!("the object store returned {status} {code}"),
+                "check the endpoint, and see that server's log",
+            ),
             StoreError::InvalidResponse(reason) => {
                 (format!("the response is not a valid S3 response ({reason})"), "check the endpoint")
             }

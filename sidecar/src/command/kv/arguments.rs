@@ -91,7 +91,7 @@ pub(super) struct KvServeArgs {
     #[arg(long)]
     plain_text: bool,
 
-    /// Start after this time without the data of peers that do not respond [default: wait for them]
+    /// Become ready after this time, though silent peers may have keys that the store lacks [default: wait for them]
     #[arg(long, value_name = "DURATION")]
     sync_timeout: Option<Duration>,
 

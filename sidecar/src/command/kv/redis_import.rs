@@ -30,6 +30,8 @@ const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 struct Servers {
     source: MultiplexedConnection,
     store: MultiplexedConnection,
+    /// The database that the URL names. Without one, all are copied.
+    only_database: Option<u32>,
 }
 
 /// What a key held when it was read.
@@ -55,16 +57,15 @@ pub(super) async fn run(url: &str, flags: &RedisImportArgs) -> Result<()> {
     let store = connect_to_redis(&format!("redis://127.0.0.1:{port}")).await.with_context(|| {
         format!("no store has the Redis port {port}; enable `kv.redis` or --redis, or set --redis-port")
     })?;
-    let mut servers = Servers { source, store };
+    let only_database = redis::parse_redis_url(url).and_then(|url| url.path().trim_matches('/').parse().ok());
+    let mut servers = Servers { source, store, only_database };
     servers.check(flags.skip_unsupported).await?;
     let mut copied = Copied::new();
     let incomplete = "the import is incomplete; repeat it";
     servers.copy_changes(&mut copied).await.context(incomplete)?;
-    writeln!(
-        stdout(),
-        "imported {}",
-        pluralize(copied.values().map(HashMap::len).sum::<usize>(), "key", "keys")
-    )?;
+    let keys = pluralize(copied.values().map(HashMap::len).sum::<usize>(), "key", "keys");
+    let scope = only_database.map(|number| format!(" of database {number}, which the URL names"));
+    writeln!(stdout(), "imported {keys}{}", scope.unwrap_or_default())?;
     if !flags.follow {
         return Ok(());
     }
@@ -96,11 +97,8 @@ impl Servers {
                     Reading::Found(contents) => bytes += contents.bytes,
                     Reading::Unsupported(reason) => {
                         unsupported += 1;
-                        writeln!(
-                            stderr(),
-                            "cannot take {} of database {database}: {reason}",
-                            key.escape_ascii()
-                        )?;
+                        let name = key.escape_ascii().to_string();
+                        writeln!(stderr(), "cannot take \"{name:.200}\" of database {database}: {reason}")?;
                     }
                 }
                 Ok(())
@@ -156,6 +154,9 @@ impl Servers {
     }
 
     async fn databases(&mut self) -> Result<Vec<u32>> {
+        if let Some(database) = self.only_database {
+            return Ok(vec![database]);
+        }
         let text: String = cmd("INFO").arg("keyspace").query_async(&mut self.source).await?;
         Ok(text.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')?.0.parse().ok()).collect())
     }
@@ -246,6 +247,9 @@ impl Servers {
                     (0, Vec::from_iter(exists.then_some(value)))
                 }
             };
+            if kind == "hash" && self.has_expiring_field(key, &words).await? {
+                return unsupported("a field has a TTL of its own");
+            }
             let is_large =
                 cursor.is_some() || next != 0 || width == 1 && words.len() > 32 || words.len() > 512;
             for item in words.chunks_mut(width) {
@@ -277,6 +281,17 @@ impl Servers {
             cursor = Some(next);
         }
         Ok(if contents.digest == 0 { Reading::Missing } else { Reading::Found(contents) })
+    }
+
+    /// Takes a hash's fields, each followed by its value.
+    async fn has_expiring_field(&mut self, key: &[u8], pairs: &[Vec<u8>]) -> Result<bool> {
+        let fields: Vec<_> = pairs.iter().step_by(2).collect();
+        let query = cmd("HPTTL").arg(key).arg("FIELDS").arg(fields.len()).arg(fields).take();
+        match query.query_async::<Vec<i64>>(&mut self.source).await {
+            // Fields cannot expire before Redis 7.4 and Valkey 9, which added the command. An empty page gets `ERR` too.
+            Err(error) if error.code() == Some("ERR") => Ok(false),
+            ttls => Ok(ttls?.iter().any(|millis| *millis >= 0)),
+        }
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) fn can_answer(node: &Node, head: &RequestHead) -> bool {
 pub(super) fn explain(node: &Node) -> &'static str {
     match node.completeness() {
         Completeness::Syncing | Completeness::Complete => {
-            "the store has not synced with its peers yet; retry shortly"
+            "the store has not synced yet; retry shortly, or see `sidecar kv status`"
         }
         Completeness::Rejected => {
             "the store cannot sync, because a peer rejects it; `sidecar kv status` gives the cause and the fix"

@@ -47,8 +47,7 @@ fn describe_error(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(error) => describe_certificate_error(error),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the peer does not speak TLS on this port: correct the port, or remove tls from the site"
-                .to_owned()
+            "the peer does not speak TLS on this port: correct the port, or connect without TLS".to_owned()
         }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the peer requires a client certificate (CertificateRequired): configure one for the site"

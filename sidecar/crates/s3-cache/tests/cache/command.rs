@@ -61,7 +61,7 @@ async fn status_verify_and_purge_use_environment() {
     assert!(
         !success
             && error.contains(
-                "the store rejected the credentials (InvalidAccessKeyId); check that they are valid"
+                "the object store rejected the credentials (InvalidAccessKeyId); check that they are valid"
             ),
         "{error}"
     );

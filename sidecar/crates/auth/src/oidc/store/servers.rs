@@ -69,7 +69,7 @@ struct Resolver(Arc<dyn DnsResolver>);
 
 /// Connects to one server for a command that copies its data, whose replies may be large.
 pub async fn connect_to_redis(url: &str) -> RedisResult<MultiplexedConnection> {
-    let client = if url.starts_with("rediss:") {
+    let client = if url.starts_with("rediss:") || url.starts_with("valkeys:") {
         let root_cert = Some(system_ca_bundle().into());
         Client::build_with_tls(url, TlsCertificates { client_tls: None, root_cert })?
     } else {

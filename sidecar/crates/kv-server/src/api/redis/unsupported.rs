@@ -10,7 +10,8 @@ const QUEUE_COMMANDS: &str = "\
     blmove blmpop blpop brpop brpoplpush bzpopmax bzpopmin lindex linsert llen lmove lmpop lpop lpos lpush lpushx \
     lrange lrem lset ltrim rpop rpoplpush rpush rpushx xack xadd xgroup xlen xrange xread xreadgroup";
 const OTHER_COMMANDS: &str = "\
-    bitcount bitfield bitop bitpos copy dump expiretime fcall function geoadd geosearch getbit hexpire hrandfield \
+    bitcount bitfield bitop bitpos copy delex delifeq dump expiretime fcall function geoadd geosearch getbit hexpire \
+    hgetdel hgetex hpersist hpexpire hpttl hrandfield hsetex hstrlen httl lcs msetex \
     move object pexpiretime pfadd pfcount randomkey restore setbit setrange sintercard sort spublish ssubscribe \
     swapdb touch wait zdiff zdiffstore zinter zinterstore zmpop zrandmember zrangestore zunion zunionstore";
 
