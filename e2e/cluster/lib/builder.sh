@@ -80,6 +80,8 @@ make_program_root() {
   ldd "${@:2}" | awk '$2 == "=>" {print $3} $2 ~ /^\(/ && $1 ~ /^\// {print $1}' | sort -u |
     xargs cp -L --parents -t "$@"
   mkdir -p "$1/etc"
+  # The loader needs its cache to find libraries outside the standard directories.
+  cp /etc/ld.so.cache "$1/etc"
   echo 'app:x:65532:65532::/tmp:/bin/sh' >"$1/etc/passwd"
   echo 'hosts: files dns' >"$1/etc/nsswitch.conf"
 }

@@ -71,6 +71,11 @@ async fn increments_survive_partition_and_restart(ns: &Namespace) -> Result<()> 
     wait_for_value(ns, &pods, "count", "9000").await?;
     ns.cluster.run_cluster_script(&["part", &isolated, &others]).await?;
     let partitioned = async {
+        // A write that is on its way to a primary on the other side gets an error, so each pod first finds a primary
+        // with another key.
+        for pod in &pods {
+            ns.exec(&pod.name_any(), &["redis-cli", "set", "probe", "1"]).await?;
+        }
         increment(ns, &pods, "4000").await?;
         wait_for_value(ns, &pods[..1], "count", "13000").await?;
         ns.kubectl(&["delete", "pod", &pods[1].name_any()], "").await?.require_success()
@@ -103,7 +108,10 @@ async fn sessions_survive_rollouts(ns: &Namespace) -> Result<()> {
 
 async fn increment(ns: &Namespace, pods: &[Pod], times: &str) -> Result<()> {
     let run = async |pod: &Pod| ns.exec(&pod.name_any(), &["redis-cli", "-r", times, "incr", "count"]).await;
-    futures::future::try_join_all(pods.iter().map(run)).await.map(drop)
+    let replies = futures::future::try_join_all(pods.iter().map(run)).await?.concat();
+    let errors: Vec<_> = replies.lines().filter(|reply| reply.parse::<u32>().is_err()).collect();
+    ensure!(errors.is_empty(), "{errors:?}");
+    Ok(())
 }
 
 async fn wait_for_value(ns: &Namespace, pods: &[Pod], key: &str, value: &str) -> Result<()> {

@@ -103,7 +103,7 @@ async fn only_pod_keeps_its_data_through_a_kill_and_a_blocked_rollout() -> Resul
         let status = ns.kubectl(&["rollout", "status", "deployment/web", "--timeout=50s"], "").await?;
         ensure!(status.require_success().is_err(), "the rollout should wait for the data");
         eventually(REPLICATION_TIMEOUT * 4, "the reason", async || {
-            let report = ns.plugin("check").await.unwrap_or_else(|error| format!("{error:#}"));
+            let report = ns.cluster.plugin(&["check", "-n", &ns.name]).await?.stdout;
             Ok(report.contains("so that a rollout does not erase its data").then_some(()))
         })
         .await?;

@@ -246,9 +246,10 @@ impl ControlLoop {
         self.health.set_rejected_listeners(self.services.failed_listeners().to_vec());
         if self.active_config.is_some() && !self.health.is_started() {
             self.health.set_phase(LifecyclePhase::Starting(self.services.reasons_not_ready()));
-            // The listeners that are open already serve clients.
-            let problems = self.services.listeners.problems();
-            self.health.set_problems(problems.filter(|problem| problem.failed_calls > 0).collect());
+            // The listeners that are open already serve clients, and the store's problems can keep the pod unready.
+            let listeners = &self.services.listeners;
+            let failing = listeners.problems().filter(|problem| problem.failed_calls > 0);
+            self.health.set_problems(failing.chain(listeners.kv_service().problems()).collect());
         } else {
             self.health.set_identity_missing(self.services.identity.problem().is_some());
             self.health.set_problems(self.services.problems());

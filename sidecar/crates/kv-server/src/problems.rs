@@ -103,6 +103,7 @@ impl StoreProblems {
             format!("check connectivity to the peers (in a cluster, port {KV_PEERS_PORT} between the pods)");
         let mut impact = "the key-value store can reach none of its peers, so keys may be missing and new writes \
                           would be lost with this instance";
+        let is_awaiting = matches!(isolation, Isolation::Awaiting(_));
         let (cause, severity, grace_period) = match isolation {
             Isolation::Awaiting(peers) => {
                 impact = "the key-value store stays unready, so that a rollout does not erase its data";
@@ -133,6 +134,9 @@ impl StoreProblems {
             Isolation::NotAccepted(cause) => (cause, Severity::Error, FAULT_GRACE_PERIOD),
         };
         let problem = cause.with_context(impact).into_status(Code::StoreIsolated, SUBJECT);
+        if is_awaiting && previous.as_ref().is_none_or(|(previous, _)| previous.message != problem.message) {
+            tracing::warn!("{problem}");
+        }
         let previous = previous.filter(|(previous, _)| previous.severity == severity);
         let due_at = previous.map_or_else(|| Instant::now() + grace_period, |(_, due_at)| due_at);
         self.isolation = Some((SidecarProblem { severity, ..problem }, due_at));

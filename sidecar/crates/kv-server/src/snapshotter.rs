@@ -23,6 +23,9 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const JOURNAL_INTERVAL: Duration = Duration::from_millis(100);
 const JOURNAL_STEP_BYTES: usize = 512 * 1024;
 
+/// Writes to the pod's volume are not flushed to the disk, so smaller steps can follow each other this closely.
+const MIN_POD_VOLUME_INTERVAL: Duration = Duration::from_millis(5);
+
 pub(super) struct Snapshotter {
     local_store: Rc<LocalStore>,
     pub(super) settings: SnapshotSettings,
@@ -73,6 +76,8 @@ impl Snapshotter {
 
     async fn journal_values(&self) {
         let local = &self.local_store;
+        let min_pause =
+            if self.settings.is_pod_volume() { MIN_POD_VOLUME_INTERVAL } else { JOURNAL_INTERVAL };
         loop {
             local.wait_for(|node| node.has_pending_values().then_some(())).await;
             let mut bytes = 0;
@@ -80,7 +85,8 @@ impl Snapshotter {
                 bytes +=
                     local.journal.record_values(&mut local.node(), local.now()).unwrap_or(JOURNAL_STEP_BYTES);
             }
-            sleep(JOURNAL_INTERVAL).await;
+            let pause = JOURNAL_INTERVAL.mul_f64(bytes as f64 / JOURNAL_STEP_BYTES as f64);
+            sleep(pause.clamp(min_pause, JOURNAL_INTERVAL)).await;
         }
     }
 

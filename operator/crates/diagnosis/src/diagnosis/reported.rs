@@ -33,8 +33,11 @@ pub(super) fn group_problems(survey: &MeshSurvey, now: Timestamp) -> Vec<Reporte
         matches!(&pod.status, Some(Ok(status)) if status.is_starting()) && !pod.state.is_stuck(now)
     };
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for pod in survey.pods.iter().filter(|pod| !pod.state.is_terminating && !is_starting(pod)) {
-        for problem in &pod.problems {
+    let stops_startup = |problem: &SidecarProblem| {
+        matches!(problem.code, Code::StoreIsolated | Code::StoreBucketFailing | Code::StoreFull)
+    };
+    for pod in survey.pods.iter().filter(|pod| !pod.state.is_terminating) {
+        for problem in pod.problems.iter().filter(|problem| !is_starting(pod) || stops_startup(problem)) {
             // The pods of one listener share its backends, but each has its own cache and files.
             let is_per_pod = problem.code.origin() == Origin::Sidecar || problem.code == Code::CacheMisses;
             let cause = is_per_pod.then_some(&problem.fix);
