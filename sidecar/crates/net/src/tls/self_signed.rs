@@ -46,6 +46,6 @@ pub(super) fn issue(hosts: Vec<String>, now: SystemTime) -> Result<(Certificate,
     if let Some(first) = hosts.into_iter().next() {
         params.distinguished_name.push(DnType::CommonName, first);
     }
-    let key = Key::generate()?;
+    let key = Key::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     Ok((params.self_signed(&key)?, key))
 }
