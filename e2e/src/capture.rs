@@ -20,6 +20,7 @@ use crate::{Cluster, mesh::PROPAGATION_TIMEOUT};
 const FILTER: &str = "tcp and (src and dst net 10.244.0.0/16 or src and dst net fd00:10:244::/56)";
 /// The start of the tunnel's ALPN names, which a ClientHello carries unencrypted.
 const ALPN_PREFIX: &[u8] = b"sidecar-mesh";
+/// The snapshot length of tcpdump must cover this and the headers, because the kernel passes it on as one packet.
 const MAX_CLIENT_HELLO_LEN: usize = 2048;
 const EXCERPT_LEN: usize = 48;
 const FILE_HEADER_LEN: usize = 24;
@@ -58,7 +59,7 @@ impl PacketCapture {
         let packets = NamedTempFile::new()?;
         let log = NamedTempFile::new()?;
         let tcpdump = kill_on_parent_exit(Path::new("tcpdump"))
-            .args("-i any -y LINUX_SLL2 -s 1600 -B 32768 -Z root --immediate-mode -U -w -".split(' '))
+            .args("-i any -y LINUX_SLL2 -s 2200 -B 32768 -Z root --immediate-mode -U -w -".split(' '))
             .arg(FILTER)
             .stdout(packets.reopen()?)
             .stderr(log.reopen()?)

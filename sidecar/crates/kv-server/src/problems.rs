@@ -49,6 +49,7 @@ pub(super) struct StoreProblems {
     bucket: Option<SidecarProblem>,
     /// The problem, and the end of its grace period.
     isolation: Option<(SidecarProblem, Instant)>,
+    has_logged_wait: bool,
     /// When each kind of Redis command was last refused, and for which key.
     refusals: BTreeMap<String, (Instant, Option<String>)>,
 }
@@ -134,11 +135,11 @@ impl StoreProblems {
             Isolation::NotAccepted(cause) => (cause, Severity::Error, FAULT_GRACE_PERIOD),
         };
         let problem = cause.with_context(impact).into_status(Code::StoreIsolated, SUBJECT);
-        if is_awaiting && previous.as_ref().is_none_or(|(previous, _)| previous.message != problem.message) {
-            tracing::warn!("{problem}");
-        }
         let previous = previous.filter(|(previous, _)| previous.severity == severity);
         let due_at = previous.map_or_else(|| Instant::now() + grace_period, |(_, due_at)| due_at);
+        if is_awaiting && Instant::now() >= due_at && !std::mem::replace(&mut self.has_logged_wait, true) {
+            tracing::warn!("{problem}");
+        }
         self.isolation = Some((SidecarProblem { severity, ..problem }, due_at));
     }
 
