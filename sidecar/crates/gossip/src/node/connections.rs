@@ -29,6 +29,8 @@ pub(super) struct PeerConnection {
     pub(super) last_received_at: Duration,
     /// When this node last started an anti-entropy round on this connection.
     pub(super) last_round_at: Option<Duration>,
+    /// How long the first reply of a round last took.
+    pub(super) first_reply_delay: Duration,
     /// When the oldest unanswered `StartRound` request or liveness probe was sent.
     pub(super) awaiting_reply_since: Option<Duration>,
     /// The peer's boot ID, known once its `Hello` has arrived.
@@ -82,6 +84,7 @@ impl PeerConnection {
             connected_at: now,
             last_received_at: now,
             last_round_at: None,
+            first_reply_delay: Duration::ZERO,
             awaiting_reply_since: None,
             peer_boot_id: None,
             share_offer: None,

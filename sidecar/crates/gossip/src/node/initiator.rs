@@ -15,6 +15,15 @@ impl Node {
         Round::begin(self, now, connection);
     }
 
+    /// Returns whether the active round's peer is known to need longer than it has had. Replacing that round would keep a
+    /// node that is further away than the rounds' interval from ever completing one.
+    pub(super) fn awaits_distant_peer(&self, now: Now) -> bool {
+        let connection = self.rounds.active_connection().and_then(|id| self.connections.get(&id));
+        connection.is_some_and(|peer| {
+            peer.last_round_at.is_some_and(|start| now.monotonic < start + 2 * peer.first_reply_delay)
+        })
+    }
+
     pub(super) fn handle_start_round_reply(
         &mut self,
         now: Now,
@@ -24,10 +33,11 @@ impl Node {
         info: NodeInfo,
         root: Option<(Digest, [u64; 16])>,
     ) {
-        self.connections
-            .get_mut(&id)
-            .into_iter()
-            .for_each(|connection| connection.awaiting_reply_since = None);
+        if let Some(connection) = self.connections.get_mut(&id)
+            && let Some(since) = connection.awaiting_reply_since.take()
+        {
+            connection.first_reply_delay = now.monotonic.saturating_sub(since);
+        }
         let Some(round) = self.take_round_awaiting_reply(now, id, request_id) else { return };
         round.on_start_round_reply(self, now, clock, info, root);
     }

@@ -81,6 +81,7 @@ impl Node {
             self.review_orphans(now);
             let is_resting = self.try_rest(now);
             if self.rounds.can_begin_round()
+                && !self.awaits_distant_peer(now)
                 && let Some(connection) = self.pick_round_connection(now)
             {
                 self.begin_round(now, connection);

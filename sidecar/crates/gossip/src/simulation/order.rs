@@ -135,6 +135,35 @@ fn late_primary_hands_over() {
 }
 
 #[test]
+fn late_primary_fails_no_request_and_delays_none_longer_than_dead_one() {
+    let run = |seed: u64, extra_latency: Duration| {
+        let mut clients = Clients::new(start_group(seed, 3 + seed as usize % 3));
+        clients.call(0);
+        clients.drained_host = Some(0);
+        clients.run(SECOND / 2);
+        clients.finish();
+        clients.world.run(seed as u32 % 2 * 3 * SECOND);
+        clients.world.hosts[0].extra_latency = extra_latency;
+        clients.exempt_host = Some(0);
+        clients.run(5 * SECOND);
+        clients.finish();
+        clients.world.hosts[0].extra_latency = Duration::ZERO;
+        clients.check();
+        (clients.errors, clients.longest_wait)
+    };
+    for seed in 0..6 {
+        let (_, beside_dead) = run(seed, 4 * SECOND);
+        for millis in [100, 200, 300, 400] {
+            let (errors, beside_late) = run(seed, millis * MILLISECOND);
+            assert!(
+                errors == 0 && beside_late <= beside_dead.max(SECOND * 13 / 10),
+                "{millis} ms: {errors}, {beside_late:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn very_late_primary_skips_no_follower_that_it_still_hears() {
     for seed in 0..5 {
         let mut clients = Clients::new(start_group(seed, 4));
@@ -145,6 +174,18 @@ fn very_late_primary_skips_no_follower_that_it_still_hears() {
         clients.run(6 * SECOND);
         clients.check();
     }
+}
+
+#[test]
+fn node_that_is_further_away_than_the_interval_of_rounds_catches_up() {
+    let mut clients = Clients::new(start_group(1, 3));
+    isolate(&mut clients.world, 2);
+    put(&mut clients.world, 0, b"missed", b"1", None);
+    clients.world.run(30 * SECOND);
+    clients.world.hosts[2].extra_latency = 900 * MILLISECOND;
+    clients.world.network.blocked_links.clear();
+    clients.world.run(60 * SECOND);
+    assert!(node(&clients.world, 2).get(b"missed").is_some());
 }
 
 #[test]

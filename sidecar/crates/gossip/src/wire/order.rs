@@ -33,10 +33,12 @@ pub(crate) enum OrderMessage<'a> {
         waits_for_peers: bool,
         bytes: &'a [u8],
     },
-    /// `sequence` is that of the last effects that the reply may reflect.
+    /// `sequence` is that of the last effects that the reply may reflect. Unless it `is_committed`, the reply holds
+    /// only if the next term begins with these effects.
     Reply {
         id: u64,
         sequence: u64,
+        is_committed: bool,
         bytes: &'a [u8],
     },
     /// The request has no reply. If it has run, its effects may be lost.
@@ -147,6 +149,7 @@ impl<'a> OrderMessage<'a> {
             tag::REPLY => Self::Reply {
                 id: read_number(reader)?,
                 sequence: read_number(reader)?,
+                is_committed: read_flag(reader)?,
                 bytes: read_bytes(reader)?,
             },
             tag::FAILURE => Self::Failure { id: read_number(reader)?, has_run: read_flag(reader)? },
@@ -190,8 +193,8 @@ impl<'a> OrderMessage<'a> {
                 write_numbers(frame, [tag::REQUEST.into(), id, waits_for_peers.into()]);
                 frame.put_bytes(bytes);
             }
-            Self::Reply { id, sequence, bytes } => {
-                write_numbers(frame, [tag::REPLY.into(), id, sequence]);
+            Self::Reply { id, sequence, is_committed, bytes } => {
+                write_numbers(frame, [tag::REPLY.into(), id, sequence, is_committed.into()]);
                 frame.put_bytes(bytes);
             }
             Self::Failure { id, has_run } => write_numbers(frame, [tag::FAILURE.into(), id, has_run.into()]),

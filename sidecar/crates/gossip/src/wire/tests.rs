@@ -123,7 +123,7 @@ fn order_frames_round_trip_and_are_stable() {
         (OrderMessage::Effects(part), &[4, 4, 1, 5, 1, 0, 1, b'm']),
         (OrderMessage::Fragment(&[9]), &[5, 1, 9]),
         (OrderMessage::Request { id: 4, waits_for_peers: true, bytes: &[9] }, &[6, 4, 1, 1, 9]),
-        (OrderMessage::Reply { id: 4, sequence: 5, bytes: &[9] }, &[7, 4, 5, 1, 9]),
+        (OrderMessage::Reply { id: 4, sequence: 5, is_committed: false, bytes: &[9] }, &[7, 4, 5, 0, 1, 9]),
         (OrderMessage::Failure { id: 4, has_run: true }, &[8, 4, 1]),
         (OrderMessage::Resign { is_to_successor: true, delay_millis: 4 }, &[9, 1, 4]),
         (OrderMessage::Stranded, &[10]),

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{PATIENCE, PING_INTERVAL, primary::Primary};
+use super::{Order, PATIENCE, PING_INTERVAL, effects::Undo, primary::Primary};
 use crate::{
     clock::Now,
     node::{Node, output::ConnectionId},
@@ -30,10 +30,19 @@ pub(super) struct Survey {
     pleaded_at: Duration,
 }
 
+/// The effects that a former primary has sent, but whose acknowledgments it has not awaited.
+#[derive(Debug)]
+pub(super) struct Handover {
+    pub(super) successor: Option<u64>,
+    pub(super) committed: Position,
+    pub(super) end: Position,
+    pub(super) undo: Vec<Undo>,
+}
+
 impl Node {
     pub(super) fn advance_survey(&mut self, now: Now) {
         let order = &mut self.order;
-        if order.primary.is_some() || order.following.is_some() || !order.outbox.has_unsent() {
+        if order.primary.is_some() || order.following.is_some() || !order.outbox.needs_primary() {
             order.survey = None;
             return;
         }
@@ -74,8 +83,9 @@ impl Node {
     pub(super) fn ping(&mut self, now: Now, id: ConnectionId) {
         let awake = self.order.awake;
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        if connection.unanswered_since.is_none() && awake >= connection.next_ping_at {
-            connection.unanswered_since = Some(awake);
+        // Further pings show a late primary that it is not cut off.
+        if awake >= connection.next_ping_at {
+            connection.unanswered_since.get_or_insert(awake);
             connection.next_ping_at = awake + PING_INTERVAL;
             self.send_order(now, id, OrderMessage::Ping { sent_at_millis: awake.as_millis() as u64 });
         }
@@ -83,11 +93,14 @@ impl Node {
 
     /// Returns whether a peer has sent nothing for too long after a ping.
     pub(super) fn is_silent(&self, peer: u64) -> bool {
-        let mut connections = self.connections.values().filter(|other| other.peer_boot_id == Some(peer));
-        connections.any(|connection| {
+        let connections = || self.connections.values().filter(|other| other.peer_boot_id == Some(peer));
+        let is_overdue = connections().any(|connection| {
             let deadline = connection.unanswered_since.map(|since| since + PATIENCE + connection.round_trip);
             deadline.is_some_and(|deadline| self.order.awake >= deadline)
-        })
+        });
+        is_overdue
+            && connections()
+                .all(|connection| self.order.last_event_at >= connection.last_received_at + PATIENCE)
     }
 
     pub(super) fn record_answer(&mut self, id: ConnectionId, report: &Report) {
@@ -129,6 +142,7 @@ impl Node {
         self.connections.values_mut().for_each(|connection| connection.subscriptions.clear());
         let order = &mut self.order;
         order.term = term;
+        order.base = None;
         order.required = Position { term, sequence: 0 };
         order.survey = None;
         // The new primary dials all members, but a node that has just started may have missed that.
@@ -137,22 +151,47 @@ impl Node {
         }
     }
 
-    pub(super) fn hand_over_if_drained(&mut self, now: Now) {
+    pub(super) fn hand_over_if_due(&mut self, now: Now) {
         let Some(successor) = self.order.primary.as_ref().and_then(|primary| primary.due_successor()) else {
             return;
         };
         if let Some(primary) = self.order.primary.take() {
             primary.resign(self, now, Some(successor));
         }
+        // The successor may reply without waiting for this node.
+        self.order.is_skipped = true;
         self.order.survey_after = self.order.awake + PATIENCE;
         self.order.needed_until = self.order.awake + MAX_HANDOVER_WAIT;
+    }
+
+    /// Takes back the unacknowledged effects, unless the chosen successor begins its term with them.
+    pub(super) fn settle_handover(&mut self) {
+        let Order { term, base, .. } = self.order;
+        let is_decided = |handover: &mut Handover| {
+            handover
+                .successor
+                .is_none_or(|peer| term > handover.end.term && (base.is_some() || term.primary != peer))
+        };
+        let Some(Handover { successor, committed, end, undo }) = self.order.handover.take_if(is_decided)
+        else {
+            return;
+        };
+        if successor.is_some() && base == Some(end) {
+            return self.order.effects.discard(undo);
+        }
+        self.undo(undo);
+        if self.order.position == end {
+            self.order.position = committed;
+        }
     }
 
     pub(super) fn handle_resignation(&mut self, now: Now, is_successor: bool, usual_delay: Duration) {
         self.order.following = None;
         self.order.survey_after = self.order.awake + PING_INTERVAL;
         if is_successor {
+            let predecessor = self.order.term.primary;
             self.start_term(now, usual_delay);
+            self.with_primary(|primary, _| primary.skip_late_predecessor(predecessor));
         }
     }
 

@@ -92,6 +92,7 @@ impl Node {
         let known = self.order.following.take().filter(|following| following.connection == id);
         let mut following = known.unwrap_or(Following { connection: id, stream: None });
         if let Some(base) = lead.base {
+            self.order.base = Some(base);
             if self.order.position == base && self.startup.is_synced() {
                 self.order.position = Position { term, sequence: 0 };
             }

@@ -15,7 +15,11 @@ mod replica;
 use std::{net::SocketAddr, time::Duration};
 
 use self::{
-    effects::Effects, election::Survey, follower::Following, messages::Messages, outbox::Outbox,
+    effects::Effects,
+    election::{Handover, Survey},
+    follower::Following,
+    messages::Messages,
+    outbox::Outbox,
     primary::Primary,
 };
 pub use self::{
@@ -54,6 +58,8 @@ const MAX_MESSAGE_BYTES: usize = 32 << 20;
 pub(super) struct Order {
     /// The highest term that this node has heard of.
     term: Term,
+    /// The position at which that term began, once it is known.
+    base: Option<Position>,
     /// This node has all effects up to here.
     position: Position,
     /// This node knows of effects up to here.
@@ -67,6 +73,7 @@ pub(super) struct Order {
     primary: Option<Box<Primary>>,
     following: Option<Following>,
     survey: Option<Survey>,
+    handover: Option<Handover>,
     /// A successor is expected, so no survey starts before this time.
     survey_after: Duration,
     /// A node that has handed over stays until this time, in case its successor needs its data.
@@ -97,11 +104,12 @@ impl Node {
     /// Acts on the timeouts and on whatever the last event has changed.
     pub(super) fn advance_order(&mut self, now: Now) {
         self.advance_order_clock(now);
+        self.settle_handover();
         self.advance_following(now);
         self.advance_outbox(now);
         self.advance_survey(now);
         self.with_primary(|primary, node| primary.advance(node, now));
-        self.hand_over_if_drained(now);
+        self.hand_over_if_due(now);
     }
 
     pub(super) fn advance_order_clock(&mut self, now: Now) {
@@ -148,9 +156,9 @@ impl Node {
                     });
                 }
             }
-            OrderMessage::Reply { id: request, sequence, bytes } => {
+            OrderMessage::Reply { id: request, sequence, is_committed, bytes } => {
                 let bytes = self.join_fragments(id, bytes);
-                self.handle_reply(RequestId(request), Position { term, sequence }, bytes);
+                self.handle_reply(RequestId(request), Position { term, sequence }, is_committed, bytes);
             }
             OrderMessage::Failure { id: request, has_run } => {
                 self.handle_failure(RequestId(request), has_run)

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{MAX_MESSAGE_BYTES, MAX_TRUSTED_PAUSE, PING_INTERVAL};
+use super::{MAX_MESSAGE_BYTES, MAX_TRUSTED_PAUSE, Order, PING_INTERVAL};
 use crate::{
     clock::Now,
     node::{Node, output::ConnectionId},
@@ -49,13 +49,24 @@ pub(super) struct Outbox {
     /// Where all of the sent requests went.
     target: Option<(ConnectionId, Term)>,
     last_progress_at: Duration,
+    uncommitted: VecDeque<UncommittedReply>,
     held_bytes: usize,
     replies: VecDeque<(RequestId, Result<Vec<u8>, OrderError>)>,
 }
 
+/// A reply from a late primary, which has handed over without waiting for acknowledgments.
+#[derive(Debug)]
+struct UncommittedReply {
+    id: RequestId,
+    /// The reply holds if the next term begins at this position.
+    position: Position,
+    bytes: Vec<u8>,
+    received_at: Duration,
+}
+
 impl Outbox {
     pub(super) fn is_empty(&self) -> bool {
-        self.unsent.is_empty() && self.sent.is_empty()
+        !self.needs_primary() && self.sent.is_empty()
     }
 
     pub(super) fn clear(&mut self) {
@@ -64,6 +75,10 @@ impl Outbox {
 
     pub(super) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
+    }
+
+    pub(super) fn needs_primary(&self) -> bool {
+        self.has_unsent() || !self.uncommitted.is_empty()
     }
 
     pub(super) fn next_id(&self) -> RequestId {
@@ -118,6 +133,7 @@ impl Node {
         {
             self.fail_request(id, self.order.term, false);
         }
+        self.settle_uncommitted_replies();
         let outbox = &self.order.outbox;
         let followed = self.order.following.as_ref().map(|following| (following.connection, self.order.term));
         let target = if outbox.sent.is_empty() { followed } else { outbox.target };
@@ -156,11 +172,40 @@ impl Node {
         }
     }
 
-    pub(super) fn handle_reply(&mut self, id: RequestId, position: Position, bytes: Vec<u8>) {
-        if self.take_sent(id) {
-            self.order.required = self.order.required.max(position);
-            self.order.torn_before.take_if(|first| id >= *first);
-            self.order.outbox.finish(id, Ok(bytes));
+    pub(super) fn handle_reply(
+        &mut self,
+        id: RequestId,
+        position: Position,
+        is_committed: bool,
+        bytes: Vec<u8>,
+    ) {
+        if !self.take_sent(id) {
+            return;
+        }
+        if !is_committed {
+            return self.hold_uncommitted_reply(id, position, bytes);
+        }
+        self.order.required = self.order.required.max(position);
+        self.order.torn_before.take_if(|first| id >= *first);
+        self.order.outbox.finish(id, Ok(bytes));
+    }
+
+    pub(super) fn hold_uncommitted_reply(&mut self, id: RequestId, position: Position, bytes: Vec<u8>) {
+        let reply = UncommittedReply { id, position, bytes, received_at: self.order.awake };
+        self.order.outbox.uncommitted.push_back(reply);
+    }
+
+    /// Once a term has begun, every reachable node has the effects before it, or answers no reads until it does.
+    fn settle_uncommitted_replies(&mut self) {
+        let Order { term, base, awake, .. } = self.order;
+        let is_decided = |reply: &mut UncommittedReply| {
+            base.is_some() && term > reply.position.term || awake >= reply.received_at + MAX_UNSENT_WAIT
+        };
+        while let Some(reply) = self.order.outbox.uncommitted.pop_front_if(is_decided) {
+            match base == Some(reply.position) {
+                true => self.order.outbox.finish(reply.id, Ok(reply.bytes)),
+                false => self.fail_request(reply.id, reply.position.term, true),
+            }
         }
     }
 

@@ -7,8 +7,9 @@ use std::{
 };
 
 use super::{
-    MAX_MESSAGE_BYTES, PATIENCE,
+    MAX_MESSAGE_BYTES, PATIENCE, PING_INTERVAL, TICK_INTERVAL,
     effects::{EncodedEffects, Part, Undo, time_to_apply},
+    election::Handover,
     follower::CatchUp,
     outbox::{Request, RequestId},
     replica::{MAX_EXTRA_DELAY, Replica},
@@ -25,6 +26,10 @@ const MAX_TAKEOVER: Duration = Duration::from_secs(8);
 
 /// Followers that are all late, but not silent, are awaited for this long, so that this node can hand over.
 const MAX_COMMON_DELAY: Duration = Duration::from_secs(5);
+
+/// A primary hands over once all followers have been late for this long. With the two transits that a request and its
+/// reply need anyway, that is about the time that it takes to replace a dead one.
+const MAX_OWN_LATENESS: Duration = Duration::from_millis(400);
 
 /// No request runs while this many bytes of effects and replies wait, or those for its own connection.
 const MAX_BACKLOG_BYTES: usize = 4 << 20;
@@ -67,9 +72,11 @@ pub(super) struct Primary {
     /// The delay of acknowledgments that another primary would not improve.
     usual_delay: Duration,
     late_since: Option<Duration>,
+    /// Whether this node hands over because it is late. It then does not wait for acknowledgments.
+    is_late: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Batch {
     sequence: u64,
     replies: Vec<(Origin, Vec<u8>)>,
@@ -146,6 +153,7 @@ impl Primary {
         self.skip_late_followers(node, now);
         self.send_log(node, now);
         self.commit(node, now);
+        self.hand_over_if_late(node, now);
         self.successor.take_if(|peer| !self.followers.contains_key(peer));
         if node.order.is_stopping {
             self.successor = self.best_successor();
@@ -247,7 +255,9 @@ impl Primary {
             }
         }
         if self.committed > previous {
-            self.hand_over_if_late(node.order.awake);
+            let fastest = self.fastest_delay(node.order.awake);
+            self.usual_delay = self.usual_delay.min(fastest);
+            self.late_since.take_if(|_| fastest <= MAX_EXTRA_DELAY + 2 * self.usual_delay);
         }
     }
 
@@ -255,7 +265,11 @@ impl Primary {
         self.backlog_bytes -= reply.len();
         let Some(connection) = connection else { return node.order.outbox.finish(id, Ok(reply)) };
         let bytes = node.send_fragments(now, connection, &reply);
-        node.send_order(now, connection, OrderMessage::Reply { id: id.0, sequence, bytes });
+        node.send_order(
+            now,
+            connection,
+            OrderMessage::Reply { id: id.0, sequence, is_committed: true, bytes },
+        );
     }
 }
 
@@ -361,11 +375,13 @@ impl Primary {
 
     fn ask_for_confirmation(&mut self, node: &mut Node, now: Now) {
         if self.base.is_some() && self.sequence < self.confirmation {
-            self.append(node, now, Vec::new());
-            let batch =
-                Batch { sequence: self.sequence, replies: Vec::new(), writes: Vec::new(), undo: Vec::new() };
-            self.unacknowledged.push_back(batch);
+            self.append_empty_batch(node, now);
         }
+    }
+
+    fn append_empty_batch(&mut self, node: &mut Node, now: Now) {
+        self.append(node, now, Vec::new());
+        self.unacknowledged.push_back(Batch { sequence: self.sequence, ..Batch::default() });
     }
 
     fn is_confirmed(&self) -> bool {
@@ -479,20 +495,44 @@ impl Primary {
         }
         let order = &mut node.order;
         self.base = Some(std::mem::replace(&mut order.position, Position { term: order.term, sequence: 0 }));
+        order.base = self.base;
         self.confirmation = 0;
         (order.is_skipped, order.torn_before, order.needed_until) = (false, None, Duration::ZERO);
         self.followers.keys().for_each(|peer| self.send_lead(node, now, *peer));
         true
     }
 
-    /// Chooses a successor if even the fastest of several followers has been late for a while.
-    fn hand_over_if_late(&mut self, awake: Duration) {
-        let fastest = self.awaited().map(|follower| follower.delay).min().unwrap_or_default();
-        self.usual_delay = self.usual_delay.min(fastest);
-        if self.awaited().count() < 2 || fastest <= MAX_EXTRA_DELAY + 2 * self.usual_delay {
-            self.late_since = None;
-        } else if awake >= *self.late_since.get_or_insert(awake.saturating_sub(fastest)) + PATIENCE {
-            self.successor = self.best_successor();
+    /// Chooses a successor if even the fastest of several followers has been late for a while. A primary that hears none
+    /// of them is cut off instead, and carries on alone.
+    fn hand_over_if_late(&mut self, node: &mut Node, now: Now) {
+        let awake = node.order.awake;
+        let waited = self.awaited().map(|follower| follower.waited(awake)).min().unwrap_or_default();
+        if self.is_late || waited <= MAX_EXTRA_DELAY + 2 * self.usual_delay || self.awaited().count() < 2 {
+            return;
+        }
+        let late_since = *self.late_since.get_or_insert(awake - waited);
+        let is_heard = self
+            .awaited()
+            .filter_map(|follower| node.connections.get(&follower.connection))
+            .any(|peer| now.monotonic <= peer.last_received_at + PING_INTERVAL + TICK_INTERVAL);
+        if is_heard
+            && awake >= late_since + MAX_OWN_LATENESS
+            && let Some(successor) = self.best_successor()
+        {
+            (self.successor, self.is_late) = (Some(successor), true);
+            // A term that begins with this batch has begun after every request that this node has executed.
+            self.append_empty_batch(node, now);
+        }
+    }
+
+    fn fastest_delay(&self, awake: Duration) -> Duration {
+        self.awaited().map(|follower| follower.delay.max(follower.waited(awake))).min().unwrap_or_default()
+    }
+
+    /// Spares the takeover the round trip to a predecessor that has handed over because it was late.
+    pub(super) fn skip_late_predecessor(&mut self, peer: u64) {
+        if let Some(predecessor) = self.followers.get_mut(&peer) {
+            predecessor.is_awaited &= self.usual_delay <= MAX_EXTRA_DELAY;
         }
     }
 
@@ -514,24 +554,39 @@ impl Primary {
     }
 
     pub(super) fn due_successor(&self) -> Option<u64> {
-        self.successor.filter(|_| !self.is_waiting())
+        self.successor.filter(|_| !self.is_waiting() || self.is_late && self.log.is_empty())
     }
 
-    /// Ends the term. What the followers have not acknowledged is taken back, because the next primary may lack it.
+    /// Ends the term. The next primary may lack what the followers have not acknowledged.
     pub(super) fn resign(mut self, node: &mut Node, now: Now, successor: Option<u64>) {
-        while let Some(batch) = self.unacknowledged.pop_back() {
-            node.order.position.sequence = self.committed;
-            node.undo(batch.undo);
-            for ((connection, id), _) in batch.replies {
-                match connection {
-                    Some(peer) => {
+        let end = Position { term: node.order.term, sequence: self.sequence };
+        let committed = Position { sequence: self.committed, ..end };
+        let mut undo = Vec::new();
+        for batch in std::mem::take(&mut self.unacknowledged) {
+            undo.extend(batch.undo);
+            for ((connection, id), reply) in batch.replies {
+                match (connection, successor) {
+                    (Some(peer), Some(_)) => {
+                        let bytes = node.send_fragments(now, peer, &reply);
+                        let reply = OrderMessage::Reply {
+                            id: id.0,
+                            sequence: end.sequence,
+                            is_committed: false,
+                            bytes,
+                        };
+                        node.send_order(now, peer, reply);
+                    }
+                    (Some(peer), None) => {
                         node.send_order(now, peer, OrderMessage::Failure { id: id.0, has_run: true })
                     }
-                    None => node.fail_request(id, node.order.term, true),
+                    (None, Some(_)) => node.hold_uncommitted_reply(id, end, reply),
+                    (None, None) => node.fail_request(id, node.order.term, true),
                 }
             }
         }
-        let fastest = self.awaited().map(|follower| follower.delay).min().unwrap_or_default();
+        node.order.handover = Some(Handover { successor, committed, end, undo });
+        node.settle_handover();
+        let fastest = self.fastest_delay(node.order.awake);
         for (peer, follower) in &self.followers {
             let is_to_successor = successor == Some(*peer);
             let message = OrderMessage::Resign { is_to_successor, delay_millis: fastest.as_millis() as u64 };
