@@ -127,12 +127,16 @@ def importing(stack: ExitStack, sidecar: str) -> None:
 
     valkey.client.flushall()
     valkey.client.mset({"ended there": 1, "ended here": 1})
-    Server(stack).spawn(*command, "--follow")
+    follower = Server(stack)
+    follower.spawn(*command, "--follow")
     wait_until(lambda: stores[1].client.exists("ended there", "ended here") == 2)
     stores[1].client.delete("ended here")
     valkey.client.delete("ended there")
     valkey.client.set("new", 1)
     wait_until(lambda: stores[1].client.mget("ended there", "ended here", "new") == [None, None, b"1"])
+    valkey.client.set("new", bytes(2 << 20))
+    assert follower.process.wait(60) == 1
+    assert stores[1].client.get("new") == b"1"
 
 
 def gitea(stack: ExitStack, sidecar: str) -> None:

@@ -1,7 +1,7 @@
 //! Copies the keys of a live Redis server into a running store, through the store's Redis port.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     io::Write,
     time::{Duration, Instant},
@@ -51,6 +51,32 @@ enum Reading {
 /// The keys that have been copied, by database.
 type Copied = BTreeMap<u32, HashMap<Vec<u8>, Contents>>;
 
+/// The keys that the store cannot take.
+struct UnsupportedKeys {
+    are_skipped: bool,
+    listed: HashSet<(u32, Vec<u8>)>,
+}
+
+impl UnsupportedKeys {
+    /// Names a key the first time that it is found.
+    fn list(&mut self, database: u32, key: Vec<u8>, reason: &str) -> Result<()> {
+        let name = key.escape_ascii().to_string();
+        if self.listed.insert((database, key)) {
+            writeln!(stderr(), "cannot take \"{name:.200}\" of database {database}: {reason}")?;
+        }
+        Ok(())
+    }
+
+    fn require_none(&self) -> Result<()> {
+        let keys = pluralize(self.listed.len(), "key", "keys");
+        ensure!(
+            self.are_skipped || self.listed.is_empty(),
+            "the store cannot take {keys}; pass --skip-unsupported to copy the others"
+        );
+        Ok(())
+    }
+}
+
 pub(super) async fn run(url: &str, flags: &RedisImportArgs) -> Result<()> {
     let port = flags.redis_port;
     let source = connect_to_redis(url).await.context("cannot connect to the Redis server; check the URL")?;
@@ -59,10 +85,11 @@ pub(super) async fn run(url: &str, flags: &RedisImportArgs) -> Result<()> {
     })?;
     let only_database = redis::parse_redis_url(url).and_then(|url| url.path().trim_matches('/').parse().ok());
     let mut servers = Servers { source, store, only_database };
-    servers.check(flags.skip_unsupported).await?;
+    let mut unsupported = UnsupportedKeys { are_skipped: flags.skip_unsupported, listed: HashSet::new() };
+    servers.check(&mut unsupported).await?;
     let mut copied = Copied::new();
     let incomplete = "the import is incomplete; repeat it";
-    servers.copy_changes(&mut copied).await.context(incomplete)?;
+    servers.copy_changes(&mut copied, &mut unsupported).await.context(incomplete)?;
     let keys = pluralize(copied.values().map(HashMap::len).sum::<usize>(), "key", "keys");
     let scope = only_database.map(|number| format!(" of database {number}, which the URL names"));
     writeln!(stdout(), "imported {keys}{}", scope.unwrap_or_default())?;
@@ -71,13 +98,13 @@ pub(super) async fn run(url: &str, flags: &RedisImportArgs) -> Result<()> {
     }
     loop {
         tokio::time::sleep(FOLLOW_PAUSE).await;
-        servers.copy_changes(&mut copied).await.context(incomplete)?;
+        servers.copy_changes(&mut copied, &mut unsupported).await.context(incomplete)?;
     }
 }
 
 impl Servers {
     /// Reads all keys without writing any, and lists those that the store cannot take.
-    async fn check(&mut self, skips_unsupported: bool) -> Result<()> {
+    async fn check(&mut self, unsupported: &mut UnsupportedKeys) -> Result<()> {
         let is_store = |info: &InfoDict| info.get::<String>("server_name").as_deref() == Some("sidecar");
         let source: InfoDict =
             cmd("INFO").query_async(&mut self.source).await.context("cannot read the Redis server")?;
@@ -87,7 +114,7 @@ impl Servers {
             "the Redis port belongs to another server than the store; set --redis-port"
         );
         ensure!(!is_store(&source), "the URL is that of a store; use `kv export` to copy one");
-        let (mut unsupported, mut bytes) = (0, 0);
+        let mut bytes = 0;
         for database in self.databases().await? {
             cmd("SELECT").arg(database).exec_async(&mut self.source).await?;
             let read = async |mut servers: Self, key: &[u8]| servers.read(database, key, false).await;
@@ -95,11 +122,7 @@ impl Servers {
                 match reading {
                     Reading::Missing => {}
                     Reading::Found(contents) => bytes += contents.bytes,
-                    Reading::Unsupported(reason) => {
-                        unsupported += 1;
-                        let name = key.escape_ascii().to_string();
-                        writeln!(stderr(), "cannot take \"{name:.200}\" of database {database}: {reason}")?;
-                    }
+                    Reading::Unsupported(reason) => unsupported.list(database, key, &reason)?,
                 }
                 Ok(())
             })
@@ -111,18 +134,13 @@ impl Servers {
                 "nothing was imported: the keys need about {}Mi; raise the store's maxSize",
                 (bytes / 4 * 5).div_ceil(1 << 20)
             );
-        } else if unsupported > 0 && !skips_unsupported {
-            let keys = pluralize(unsupported, "key", "keys");
-            bail!(
-                "nothing was imported: the store cannot take {keys}; pass --skip-unsupported to copy the others"
-            );
         }
-        Ok(())
+        unsupported.require_none().context("nothing was imported")
     }
 
     /// Writes the keys that differ from what has been `copied`, and deletes those that are gone. Leaves all others
     /// alone, because the store's clients may have changed them.
-    async fn copy_changes(&mut self, copied: &mut Copied) -> Result<()> {
+    async fn copy_changes(&mut self, copied: &mut Copied, unsupported: &mut UnsupportedKeys) -> Result<()> {
         for database in self.databases().await?.into_iter().filter(|number| *number < DATABASE_COUNT.into()) {
             copied.entry(database).or_default();
         }
@@ -134,12 +152,15 @@ impl Servers {
             let update =
                 async |mut servers: Self, key: &[u8]| servers.update(*database, key, previous.get(key)).await;
             self.visit_keys(update, |key, reading| {
-                if let Reading::Found(contents) = reading {
-                    keys.insert(key, contents);
+                match reading {
+                    Reading::Missing => {}
+                    Reading::Found(contents) => _ = keys.insert(key, contents),
+                    Reading::Unsupported(reason) => unsupported.list(*database, key, &reason)?,
                 }
                 Ok(())
             })
             .await?;
+            unsupported.require_none()?;
             // A key that has expired there may have been renewed here.
             let is_deleted = |contents: &Contents| {
                 contents.deadline.is_none_or(|at| at > Instant::now() + DEADLINE_TOLERANCE)

@@ -4,7 +4,7 @@ use std::{
     fs,
     path::Path,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use sidecar_core::state::StateDir;
@@ -98,4 +98,32 @@ async fn killed_sidecar_keeps_its_store_in_encrypted_files() {
         assert!(!bytes.escape_ascii().to_string().contains("password"), "{file:?}");
     }
     assert!(restart(&["volume"]).await.is_empty(), "the key is lost with the node's memory");
+}
+
+#[tokio::test]
+async fn small_writes_reach_the_pods_volume_in_quick_succession() {
+    let pod = tempfile::tempdir().unwrap();
+    let store = start_in_pod(pod.path());
+    store.service.wait_until_ready().await;
+    let volume_bytes = || {
+        let files = fs::read_dir(pod.path().join("volume")).unwrap().flatten();
+        files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>()
+    };
+    let value = "v".repeat(2000);
+    let mut delays = Vec::new();
+    for number in 0..40 {
+        let before = volume_bytes();
+        let start = Instant::now();
+        store.request(&format!("PUT /map?k={number}"), "", &value).await;
+        with_step_timeout("the journal", async {
+            while volume_bytes() < before + 1000 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        })
+        .await;
+        delays.push(start.elapsed());
+    }
+    // Each write comes right after a step of the journal. A busy machine delays some, but not three quarters.
+    delays.sort();
+    assert!(delays[10] < Duration::from_millis(50), "{delays:?}");
 }
