@@ -289,6 +289,12 @@ impl AsyncTcpStream {
         self.try_write_with(|| Ok(rustix::net::send(self, bytes, SendFlags::NOSIGNAL | SendFlags::MORE)?))
     }
 
+    /// Sends a partial segment that the kernel holds back for more data. `sendfile` leaves one when it would block, and
+    /// that alone can keep the socket unwritable until a timer fires after 200 ms.
+    pub fn push(&self) -> io::Result<()> {
+        self.socket.get_ref().set_nodelay(true)
+    }
+
     /// Returns `true` if the next byte is urgent data. Skips the system call if the readiness state rules
     /// that out.
     pub fn is_at_urgent_mark(&self) -> bool {

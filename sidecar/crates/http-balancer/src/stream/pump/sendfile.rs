@@ -48,7 +48,9 @@ impl BodyPump {
                     self.bytes_sent += count;
                     sink.bytes_written += count;
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    socket.push().map_err(PumpError::Sink)?
+                }
                 Err(error) => return Poll::Ready(Err(PumpError::Sink(error))),
             }
         }
