@@ -35,9 +35,15 @@
 //
 //	datagrams   COUNT UDP clients: all but the last get one reply, and the last then gets a burst of 80
 //
+// This prints the p99 latency in milliseconds, the percentage of 429s, and by how many percent a backend's share differs
+// from an equal one:
+//
+//	poisson     RATE GETs per second at random times, each to one of the comma-separated URLs in ADDRESS
+//
 // These print "ready", and run until they are stopped:
 //
 //	serve       HTTP/1.1, gRPC, TCP and HTTP/2 on ports 8080 to 8083 of the IP address, and UDP on port 8084
+//	uneven      five backends that are slow, stall, pause or throttle, on the port ADDRESS
 //	lookups     the operator's lookup stream, with operator.pem and operator.key from the working directory
 //	link        returns the packets of the TUN device ADDRESS after DELAY, at RATE megabytes per second
 //	idle        COUNT TCP connections, each after one round trip
@@ -86,6 +92,7 @@ var clients = map[string]func(options) error{
 	"beside":     runBesideDownloads,
 	"pull":       runPull,
 	"push":       runPush,
+	"poisson":    runPoisson,
 	"kv-get":     kvGet.run,
 	"kv-put":     kvPut.run,
 	"redis-get":  redisGet.run,
@@ -94,6 +101,7 @@ var clients = map[string]func(options) error{
 
 var daemons = map[string]func(options) error{
 	"serve":   serve,
+	"uneven":  serveUneven,
 	"lookups": serveLookups,
 	"link":    runLink,
 	"idle":    holdIdle,

@@ -7,6 +7,7 @@
 BEGIN {
   FS = "\t"
   peers = split("new=New sidecar,haproxy=HAProxy,haproxy-splice=HAProxy with splicing,nginx=nginx,nginxcache=nginx,envoy=Envoy," \
+    "envoy-hedging=Envoy with hedging," \
     "valkey=Valkey,redis=Redis,floor=Floor,none=Without a cache,store=Bucket alone," \
     "baseline=Baseline,direct=Direct", peer_order, ",")
   for (p = 1; p <= peers; p++) { split(peer_order[p], pair, "="); peer_order[p] = pair[1]; title[pair[1]] = pair[2] }
