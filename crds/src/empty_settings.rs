@@ -42,11 +42,11 @@ pub const SECURITY_SETTINGS: [(&str, &[&str]); 31] = [
 ];
 
 /// The other settings whose presence turns a feature on. An empty one is accepted with a warning.
-const FEATURE_SETTINGS: [(&str, &[&str]); 25] = [
+const FEATURE_SETTINGS: [(&str, &[&str]); 26] = [
     ("spec", &["awsCredentials", "defaults", "files", "kv", "s3"]),
     ("spec.defaults.http", &["accessLog", "tracing"]),
     ("spec.files.items", &["reload"]),
-    ("spec.http", &["accessLog", "cache", "service", "tracing"]),
+    ("spec.http", &["accessLog", "cache", "hedging", "service", "tracing"]),
     ("spec.http.authentication", &["apiKeys", "basic", "external", "jwt", "oidc"]),
     ("spec.http.authentication.oidc", &["bearerTokens", "oauth2Proxy"]),
     ("spec.http.authentication.oidc.oauth2Proxy", &["allowedEmails", "redisSessions", "signInPage"]),
@@ -59,6 +59,7 @@ const FEATURE_SETTINGS: [(&str, &[&str]); 25] = [
     ("spec.http.tracing", &["export"]),
     ("spec.injection", &["proxy", "rollout"]),
     ("spec.kv", &["peers", "redis", "snapshot", "snapshotBucket"]),
+    ("spec.mesh", &["hedging"]),
     ("spec.s3.cache", &["group", "members"]),
     ("spec.s3.cache.group", &["members"]),
     ("spec.tcp", &["accessLog", "rebalance", "service"]),
@@ -71,7 +72,7 @@ const FEATURE_SETTINGS: [(&str, &[&str]); 25] = [
 ];
 
 /// The keys for which `{}` turns a feature on with its defaults.
-const KEYS_WITH_DEFAULTS: [&str; 19] = [
+const KEYS_WITH_DEFAULTS: [&str; 20] = [
     "accessLog",
     "backendTls",
     "bearerTokens",
@@ -79,6 +80,7 @@ const KEYS_WITH_DEFAULTS: [&str; 19] = [
     "group",
     "grpc",
     "health",
+    "hedging",
     "kv",
     "local",
     "mesh",

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{HttpRoute, MeshAccess, Site, WeightedSource, is_default};
+use super::{Hedging, HttpRoute, MeshAccess, Site, WeightedSource, is_default};
 
 /// The Services that a sidecar reaches through the mesh, and who may call its pod.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -13,6 +13,10 @@ use super::{HttpRoute, MeshAccess, Site, WeightedSource, is_default};
 pub struct Mesh {
     #[serde(flatten)]
     pub access: MeshAccess,
+
+    /// Hedging of the pod's requests to Services that have no listener of their own. Disabled by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hedging: Option<Hedging>,
 
     /// The Services of the mesh.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -8,7 +8,7 @@ use schemars::{Schema, schema_for};
 use serde_json::{Value, json};
 
 use crate::{
-    settings::{HOST_PATTERN, METHOD_PATTERN, ROUTE_PATH_PATTERN},
+    settings::{GRPC_METHOD_PATTERN, HOST_PATTERN, METHOD_PATTERN, ROUTE_PATH_PATTERN},
     units::{
         ByteSize, CallerPattern, Duration, FileMode, HttpUrl, IpNetwork, Percent, Quantity, StatusRange,
     },
@@ -38,6 +38,7 @@ pub(super) fn suggest_spellings(schema: &mut Value) {
         (pattern(schema_for!(IpNetwork)), "10.0.0.0/8, fd00::/8, 192.0.2.1..."),
         (pattern(schema_for!(Percent)), "1% to 100%"),
         (pattern(schema_for!(StatusRange)), "404, 200-299..."),
+        (GRPC_METHOD_PATTERN.into(), "PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*"),
         (HOST_PATTERN.into(), "HOST or HOST:PORT"),
         (METHOD_PATTERN.into(), "GET, POST..."),
         (ROUTE_PATH_PATTERN.into(), "a path that starts with /"),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::form::NAME_PATTERN;
 use crate::{
-    settings::{MAX_ITEMS_PER_MESH_RULE, MeshAccess},
+    settings::{Hedging, MAX_ITEMS_PER_MESH_RULE, MeshAccess},
     units::IpNetwork,
 };
 
@@ -55,6 +55,11 @@ pub struct MeshSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "set"))]
     pub skip_networks: Vec<IpNetwork>,
+
+    /// Sends a late request to a second pod too, and uses the first answer. `{}` turns it on for the calls that these
+    /// pods make to Services without a listener.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hedging: Option<Hedging>,
 }
 
 fn access_with_implied_mode<'de, D: Deserializer<'de>>(deserializer: D) -> Result<MeshAccess, D::Error> {

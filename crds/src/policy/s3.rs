@@ -14,7 +14,9 @@ use super::{
 };
 use crate::{
     names::{CACHE_GROUP_PORT, S3_LISTENER, S3_PORT, aws},
-    settings::{AWS_NAME_PATTERN, CacheSettings, DnsBackend, KmsObjectPolicy, LocalCache, is_default},
+    settings::{
+        AWS_NAME_PATTERN, CacheSettings, DnsBackend, Hedging, KmsObjectPolicy, LocalCache, is_default,
+    },
     units::{Duration, HttpUrl, PathGlob, ValueError},
 };
 
@@ -66,6 +68,10 @@ pub struct S3Spec {
     /// Settings of the cache. Defaults to 1Gi of local disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<S3CacheSpec>,
+
+    /// Requests an object a second time if its response is late. On by default; `{enabled: false}` turns it off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hedging: Option<Hedging>,
 }
 
 /// The cache of the S3 endpoint.
@@ -124,7 +130,9 @@ impl S3Spec {
 
     pub(super) fn to_listener(&self) -> Result<HttpListenerSpec, ValueError> {
         let cache = self.cache.clone().unwrap_or_default().into_cache()?;
-        Ok(HttpListenerSpec { cache, ..HttpListenerSpec::new(S3_LISTENER, S3_PORT, vec![self.to_site()?]) })
+        let mut listener = HttpListenerSpec::new(S3_LISTENER, S3_PORT, vec![self.to_site()?]);
+        listener.settings.hedging.clone_from(&self.hedging);
+        Ok(HttpListenerSpec { cache, ..listener })
     }
 
     fn to_site(&self) -> Result<SiteSpec, ValueError> {

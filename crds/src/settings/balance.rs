@@ -11,6 +11,7 @@ use crate::units::Duration;
 #[schemars(inline)]
 pub enum BalanceAlgorithm {
     #[default]
+    Adaptive,
     LeastRequest,
     PeakEwma,
     RoundRobin,

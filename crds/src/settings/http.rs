@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::{
     AccessLog, AwsSigv4Settings, BackendDownResponse, BackendLimits, BalanceAlgorithm, CaptureFields,
-    HEADER_PATTERN, HOST_PATTERN, HealthCheck, Http2Settings, HttpRoute, HttpTimeouts, MAX_RATE_LIMITS,
-    MinioCompatEndpoints, OnClientClose, OutlierDetection, RateLimit, RetrySettings, SettingsTypes,
-    TrafficDistribution, is_default, loopback,
+    HEADER_PATTERN, HOST_PATTERN, HealthCheck, Hedging, Http2Settings, HttpRoute, HttpTimeouts,
+    MAX_RATE_LIMITS, MinioCompatEndpoints, OnClientClose, OutlierDetection, RateLimit, RetrySettings,
+    SettingsTypes, TrafficDistribution, is_default, loopback,
 };
 use crate::{
     listener::{ListenerKind, ListenerView},
@@ -160,10 +160,10 @@ pub struct HttpSettings {
     pub health: HealthCheck,
 
     /// Load balancing algorithm. LeastRequest picks two random backends and uses the one with fewer in-flight
-    /// requests. PeakEwma also weights that count by recent latency. RoundRobin rotates through backends.
-    /// Random picks a backend at random. HeaderHash hashes the value of `hashHeader` (sticky sessions) and
-    /// uses LeastRequest if the header is missing. PathHash hashes the path without its query, which suits
-    /// backends that are caches.
+    /// requests. Adaptive also avoids backends that answer more slowly than the others. PeakEwma weights the count by
+    /// recent latency. RoundRobin rotates through backends. Random picks a backend at random. HeaderHash hashes the
+    /// value of `hashHeader` (sticky sessions) and uses LeastRequest if the header is missing. PathHash hashes the path
+    /// without its query, which suits backends that are caches.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     pub balance: BalanceAlgorithm,
@@ -207,6 +207,11 @@ pub struct HttpSettings {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     pub retries: RetrySettings,
+
+    /// Sends a late request to a second backend too, and uses the first answer. `{}` turns it on. It is on by default
+    /// only for a listener that has a `cache`, or that signs for S3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hedging: Option<Hedging>,
 
     /// Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends.
     /// Changes apply to new connections.

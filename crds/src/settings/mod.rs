@@ -14,6 +14,7 @@ mod external;
 mod files;
 mod form;
 mod health;
+mod hedging;
 mod http;
 mod http2;
 mod jwt;
@@ -62,6 +63,8 @@ pub use files::{
 };
 pub use form::{CaptureFields, SettingsTypes, SettingsValue};
 pub use health::{GrpcCheck, HealthCheck, InitialHealth};
+pub(crate) use hedging::GRPC_METHOD_PATTERN;
+pub use hedging::Hedging;
 pub(crate) use http::MAX_SITES;
 pub use http::{BackendProtocol, HttpListener, HttpProxyProtocol, HttpSettings, Site, SiteSettings};
 pub use http2::{HTTP2_WINDOW_RANGE, Http2Settings, MIN_PING_INTERVAL};

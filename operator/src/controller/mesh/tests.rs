@@ -223,6 +223,25 @@ fn service_change_requeues_only_covering_mesh() {
 }
 
 #[test]
+fn hedging_of_combined_policies_reaches_the_sidecar() {
+    let methods = |name| json!({"grpcMethods": [name]});
+    for (own, expected) in [
+        (json!(null), json!({"enabled": true, "grpcMethods": ["a.B/Get"]})),
+        (methods("a.C/*"), json!({"enabled": true, "grpcMethods": ["a.B/Get", "a.C/*"]})),
+        (json!({"enabled": false}), json!({"enabled": false, "grpcMethods": ["a.B/Get"]})),
+    ] {
+        let index = Index::default();
+        let shared = json!({"combine": true, "mesh": {"hedging": methods("a.B/Get")}});
+        add_policy_with_spec(&index, "shop", "mesh", &shared.to_string());
+        add_policy_with_spec(&index, "shop", "team", &json!({"mesh": {"hedging": own}}).to_string());
+        add_meshed_pod(&index, "db", "team+mesh", HOSTS_FILE);
+        let mut hedging = directory(&reconcile_with(&index, "team+mesh", None)).hedging.unwrap();
+        hedging.grpc_methods.sort();
+        assert_eq!(json!(hedging), expected);
+    }
+}
+
+#[test]
 fn oversized_directory_is_rejected_with_remedy() {
     let index = Index::default();
     (0..5000).for_each(|number| add_web_service(&index, "shop", &format!("service-{number}")));
@@ -264,7 +283,7 @@ fn oversized_configuration_still_revokes() {
         let fallback = plan_mesh_only(&info, &index, &context(), config_map(&plan)).unwrap();
         assert_eq!(fallback.part, expected);
         plan.objects_to_apply = fallback.objects;
-        let Mesh { access, services } = directory(&plan);
+        let Mesh { access, services, .. } = directory(&plan);
         assert_eq!(
             ["web", "ops"].map(|caller| access.decide(&MeshCall {
                 caller: Some(("shop", caller)),

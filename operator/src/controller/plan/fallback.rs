@@ -147,8 +147,8 @@ fn replace_mesh(stored: &ConfigMap, mesh: &Mesh, part: AppliedPart) -> Option<St
     if let Some(Value::Sequence(services)) = block.get_mut("services") {
         services.retain(is_member);
     }
-    let services = (part == AppliedPart::Mesh).then_some("services");
-    for field in ["mode", "default", "allow", "open"].into_iter().chain(services) {
+    let outbound = ["hedging", "services"].into_iter().filter(|_| part == AppliedPart::Mesh);
+    for field in ["mode", "default", "allow", "open"].into_iter().chain(outbound) {
         match desired.get(field) {
             Some(value) => block.insert(field.into(), value.clone()),
             None => block.shift_remove(field),

@@ -121,5 +121,6 @@ pub fn response_class(bytes: &[u8]) {
         body.windows(code.len()).take(MAX_INSPECTED_BODY_BYTES + 1 - code.len()).any(|window| window == code)
             || response.fields.get("x-minio-error-code").is_some_and(|value| value.starts_with(b"SlowDown"));
     let class = ResponseClass::from_response(&response, body);
-    assert_eq!(class == ResponseClass::SlowDown, response.status == 503 && has_slow_down_code, "{class:?}");
+    let is_throttled = response.status == 429 || response.status == 503 && has_slow_down_code;
+    assert_eq!(class == ResponseClass::SlowDown, is_throttled, "{class:?}");
 }

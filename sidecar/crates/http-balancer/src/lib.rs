@@ -10,6 +10,7 @@ mod downstream;
 mod filters;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod hedging;
 mod metrics;
 mod retry;
 mod route;

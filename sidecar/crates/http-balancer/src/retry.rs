@@ -7,6 +7,8 @@ use crds::config;
 use sidecar_core::balance::AttemptRules;
 use sidecar_http_types::message::{GrpcStatus, Method, RequestHead};
 
+use crate::hedging::HedgePolicy;
+
 const DEFAULT_ATTEMPTS: usize = 2;
 
 /// The backoff grows to this multiple of its configured value.
@@ -15,26 +17,35 @@ const MAX_BACKOFF_FACTOR: u32 = 10;
 /// A server's request for a longer delay than this is left to the client.
 pub(super) const MAX_PUSHBACK: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct RetryPolicy(config::RetryPolicy);
+#[derive(Debug, Default)]
+pub(super) struct RetryPolicy {
+    settings: config::RetryPolicy,
+    pub(super) hedging: Option<Box<HedgePolicy>>,
+}
 
 impl RetryPolicy {
     /// Builds the policy of a route, which inherits unset fields from its listener.
-    pub(super) fn new(listener: &config::RetryPolicy, route: Option<&config::RetryPolicy>) -> Self {
+    pub(super) fn new(listener: &config::HttpListener, route: Option<&config::RetryPolicy>) -> Self {
         let route = route.cloned().unwrap_or_default();
-        let listener = listener.clone();
-        Self(config::RetryPolicy {
+        let hedging = HedgePolicy::new(listener);
+        let listener = listener.settings.retries.policy.clone();
+        let settings = config::RetryPolicy {
             attempts: route.attempts.or(listener.attempts),
             codes: route.codes.or(listener.codes),
             grpc_codes: route.grpc_codes.or(listener.grpc_codes),
             methods: route.methods.or(listener.methods),
             backoff: route.backoff.or(listener.backoff),
-        })
+        };
+        Self { settings, hedging }
+    }
+
+    pub(super) fn has_same_settings(&self, other: &Self) -> bool {
+        self.settings == other.settings
     }
 
     /// Returns the maximum number of retries after the first attempt.
     fn max_retries(&self) -> usize {
-        self.0.attempts.map_or(DEFAULT_ATTEMPTS, |attempts| attempts as usize)
+        self.settings.attempts.map_or(DEFAULT_ATTEMPTS, |attempts| attempts as usize)
     }
 
     /// Returns the limits on a request's attempts. Only a configured policy retries on a backend that has
@@ -42,7 +53,7 @@ impl RetryPolicy {
     pub(super) fn attempt_rules(&self, request: &RequestHead, at_most_once: bool) -> AttemptRules {
         let is_read = matches!(request.method, Method::Get | Method::Head | Method::Options);
         let max_retries = if at_most_once { 0 } else { self.max_retries() };
-        AttemptRules::for_request(is_read, max_retries, self.0 != config::RetryPolicy::default())
+        AttemptRules::for_request(is_read, max_retries, self.settings != config::RetryPolicy::default())
     }
 
     /// Returns `true` if the request may be retried after a broken connection, a timeout or a retryable HTTP
@@ -60,7 +71,7 @@ impl RetryPolicy {
     }
 
     fn allows_method(&self, request: &RequestHead) -> bool {
-        match &self.0.methods {
+        match &self.settings.methods {
             None => request.is_replayable(),
             Some(methods) => {
                 let is_listed = methods.iter().any(|method| method.as_bytes() == request.method());
@@ -72,16 +83,16 @@ impl RetryPolicy {
     /// Returns `true` if `status` is one of the configured retry codes. If no codes are configured, returns
     /// `retry_by_default`, which the caller sets if the response shows that the backend is unavailable.
     pub(super) fn is_retryable_status(&self, status: u16, retry_by_default: bool) -> bool {
-        self.0.codes.as_ref().map_or(retry_by_default, |codes| codes.contains(&status))
+        self.settings.codes.as_ref().map_or(retry_by_default, |codes| codes.contains(&status))
     }
 
     pub(super) fn is_retryable_grpc_status(&self, status: GrpcStatus) -> bool {
-        self.0.grpc_codes.iter().flatten().any(|code| code.number() == status.code())
+        self.settings.grpc_codes.iter().flatten().any(|code| code.number() == status.code())
     }
 
     /// Returns the delay before the given retry, counting from 1. `jitter` is between 0 and 1.
     pub(super) fn backoff(&self, retry: usize, jitter: f64) -> Option<Duration> {
-        let base = self.0.backoff?.as_std();
+        let base = self.settings.backoff?.as_std();
         let factor = 2u32.saturating_pow(retry.saturating_sub(1) as u32);
         Some(base.saturating_mul(factor).mul_f64(1.0 + jitter / 2.0).min(base * MAX_BACKOFF_FACTOR))
     }
@@ -116,9 +127,13 @@ mod tests {
         serde_json::from_value(value).unwrap()
     }
 
+    fn listener(retries: Value) -> config::HttpListener {
+        serde_json::from_value(json!({"name": "a", "port": 1, "sites": [], "retries": retries})).unwrap()
+    }
+
     #[test]
     fn route_inherits_unset_fields() {
-        let listener = config(json!({"attempts": 5, "codes": [500]}));
+        let listener = listener(json!({"attempts": 5, "codes": [500]}));
         let policy = RetryPolicy::new(&listener, Some(&config(json!({"codes": [429]}))));
         assert_eq!(policy.max_retries(), 5);
         assert!(policy.is_retryable_status(429, false) && !policy.is_retryable_status(500, true));
@@ -126,10 +141,10 @@ mod tests {
 
     #[test]
     fn backoff_doubles_up_to_limit() {
-        let policy = RetryPolicy::new(&config(json!({"backoff": "100ms"})), None);
+        let policy = RetryPolicy::new(&listener(json!({"backoff": "100ms"})), None);
         let delays = |jitter| [1, 2, 3, 4, 5].map(|retry| policy.backoff(retry, jitter).unwrap().as_millis());
         assert_eq!(delays(0.0), [100, 200, 400, 800, 1000]);
         assert_eq!(delays(1.0), [150, 300, 600, 1000, 1000]);
-        assert_eq!(RetryPolicy::default().backoff(1, 0.5), None);
+        assert_eq!(RetryPolicy::new(&listener(json!({})), None).backoff(1, 0.5), None);
     }
 }

@@ -52,7 +52,8 @@ impl ListenerSpec {
                     protocol: EdgeProtocol::Http,
                     transport: EdgeTransport::NoBackend,
                 }));
-                let listener = HttpListener::new(name, port.port, port.http_sites());
+                let mut listener = HttpListener::new(name, port.port, port.http_sites());
+                listener.settings.hedging.clone_from(&state.directory().config.hedging);
                 with_http_defaults(HttpListener { routes: port.routes.clone(), ..listener })
             }
             ListenerKey::Tcp(target) => {

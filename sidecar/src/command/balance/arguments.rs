@@ -56,7 +56,7 @@ pub(in crate::command) struct BalanceArgs {
     pub(super) health_optimistic: bool,
 
     /// Load balancing algorithm within a site
-    #[arg(long, value_name = "HOW", env = "SIDEKICK_HOST_BALANCE", value_enum, default_value = "least")]
+    #[arg(long, value_name = "HOW", env = "SIDEKICK_HOST_BALANCE", value_enum, default_value = "adaptive")]
     pub(super) host_balance: BalanceAlgorithmArg,
 
     /// Treat each address of a DNS name as a separate server. The sidecar always does this, so the flag has
@@ -364,6 +364,8 @@ impl std::fmt::Debug for Password {
 /// The load balancing algorithm within a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum BalanceAlgorithmArg {
+    /// Like `least`, but avoid servers that answer more slowly than the others.
+    Adaptive,
     /// Pick two servers at random and use the one with fewer active requests.
     Least,
     /// Pick a server at random.

@@ -71,6 +71,7 @@ pub(super) fn build_config(
     let settings = HttpSettings {
         health: health_check_config(arguments),
         balance: match arguments.host_balance {
+            BalanceAlgorithmArg::Adaptive => BalanceAlgorithm::Adaptive,
             BalanceAlgorithmArg::Least => BalanceAlgorithm::LeastRequest,
             BalanceAlgorithmArg::Random => BalanceAlgorithm::Random,
         },

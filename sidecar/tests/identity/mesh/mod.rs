@@ -5,6 +5,7 @@ mod client_id;
 mod connect_streams;
 mod fallback;
 mod grpc;
+mod hedging;
 mod http10;
 mod inbound;
 mod lifecycle;

@@ -74,6 +74,7 @@ impl MeshSelection {
                 exclude: source.exclude,
                 skip_ports: source.skip_ports,
                 skip_networks: source.skip_networks,
+                hedging: None,
             };
             MeshBlock { policy: source.policy, spec, state: MeshState::Retained }
         };

@@ -78,7 +78,11 @@ impl PolicyResolver<'_> {
                 ports,
             }
         };
-        Mesh { access: mesh.spec.access.clone(), services: members.into_iter().map(to_entry).collect() }
+        Mesh {
+            access: mesh.spec.access.clone(),
+            hedging: mesh.spec.hedging.clone(),
+            services: members.into_iter().map(to_entry).collect(),
+        }
     }
 
     pub(super) fn resolve_mesh_port(

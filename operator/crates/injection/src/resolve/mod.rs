@@ -180,7 +180,8 @@ impl<'a> PolicyResolver<'a> {
             site.settings.protocol.take_if(|protocol| *protocol == BackendProtocol::Http1);
         }
         self.remove_per_user_limits_if_unauthenticated(&mut listener);
-        let sets_balance = listener.settings.balance != BalanceAlgorithm::default();
+        let sets_balance =
+            !matches!(listener.settings.balance, BalanceAlgorithm::Adaptive | BalanceAlgorithm::LeastRequest);
         for site in &mut listener.sites {
             self.apply_service_settings(&spec.name, &spec.names, sets_balance, &mut site.backends);
         }

@@ -26,9 +26,11 @@ use tokio::{sync::Notify, time::timeout};
 use super::{
     HealthStatus, Liveness, LivenessState,
     downtime::Downtime,
+    feedback::Answers,
     outcome::{AttemptOutcome, FailureStreak, LatencyEstimate, SessionHash},
     shared::SharedBalancerState,
     subscribers::{self, CheckResult, HealthCheckTarget},
+    zone::PERMILLE,
 };
 
 static NEXT_BACKEND_ID: AtomicU64 = AtomicU64::new(1);
@@ -82,6 +84,7 @@ pub struct Backend<D> {
     last_check: LastCheckResult,
     pub(super) failure_streak: FailureStreak,
     pub(super) latency: LatencyEstimate,
+    pub(super) answers: Answers,
     shared: Arc<SharedBalancerState>,
     /// The configured weight, for metrics.
     weight: AtomicU32,
@@ -139,6 +142,7 @@ impl<D: Default> Backend<D> {
             last_check: LastCheckResult::default(),
             failure_streak: FailureStreak::default(),
             latency,
+            answers: Answers::default(),
             shared,
             weight: AtomicU32::new(1),
             ejected: AtomicBool::new(false),
@@ -213,6 +217,12 @@ impl<D> Backend<D> {
         self.in_flight.load(Ordering::Relaxed)
     }
 
+    /// Returns the load that picks compare.
+    #[inline]
+    pub(super) fn load(&self) -> u64 {
+        self.in_flight() as u64 + u64::from(self.answers.outrun_load())
+    }
+
     /// Counts a request as in flight until the returned guard is dropped.
     pub fn start_request(self: &Arc<Self>) -> InFlightGuard<D> {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
@@ -235,11 +245,14 @@ impl<D> Backend<D> {
         latency: Duration,
         session: Option<SessionHash>,
     ) {
+        self.answers.record(outcome, latency);
         match outcome {
             AttemptOutcome::ClientAborted => return,
-            AttemptOutcome::Success => {
-                self.failure_streak.record_success(&self.shared.failure_streak_clock);
-                if self.shared.uses_latency() {
+            AttemptOutcome::Success | AttemptOutcome::ClientError | AttemptOutcome::Outrun => {
+                if outcome != AttemptOutcome::Outrun {
+                    self.failure_streak.record_success(&self.shared.failure_streak_clock);
+                }
+                if self.shared.uses_latency() && outcome != AttemptOutcome::ClientError {
                     self.latency.record_success(latency);
                 }
                 return;
@@ -342,6 +355,12 @@ impl<D> Backend<D> {
         self.weight.load(Ordering::Relaxed)
     }
 
+    /// Returns the share of picks for which the backend is a candidate. It is below 1 while its answers are worse than
+    /// those of the others.
+    pub fn acceptance(&self) -> f64 {
+        self.answers.acceptance() as f64 / PERMILLE as f64
+    }
+
     /// Returns the name of the backend's pod, if it was discovered through a Service.
     pub fn pod_name(&self) -> Option<Arc<str>> {
         self.pod_name.lock().clone()
@@ -398,8 +417,9 @@ impl<D> Backend<D> {
         self.ejection_count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ends the ejection and resets the failure streak.
+    /// Ends the ejection, and forgets the failures.
     pub(super) fn uneject(&self) {
+        self.answers.reset();
         self.failure_streak.reset();
         self.ejected.store(false, Ordering::Relaxed);
     }

@@ -1,81 +1,82 @@
-//! The retry budget, which keeps retries from amplifying an overload. It allows retries for 20% of recent
-//! requests, plus a few per second regardless of traffic. Only retries of requests that may have reached a
+//! The budgets of retries and of hedges, which keep them from amplifying an overload. Retries may add 20% to the recent
+//! requests, plus a few per second regardless of traffic, and hedges 5%. Only retries of requests that may have reached a
 //! backend are charged.
 
 use std::{
-    sync::atomic::{AtomicI64, AtomicU64, Ordering},
-    time::{Duration, Instant},
+    sync::atomic::{AtomicU64, Ordering},
+    time::Instant,
 };
 
 /// The budget gains one retry for this many requests.
-const REQUESTS_PER_EARNED_RETRY: i64 = 5;
+const REQUESTS_PER_EARNED_RETRY: u64 = 5;
+const REQUESTS_PER_EARNED_HEDGE: u64 = 20;
 
 /// Maximum number of retries that the budget can save up. It is large enough to retry the in-flight requests
 /// of a busy backend that crashes.
-const MAX_RETRY_BURST: i64 = 500;
+const MAX_RETRY_BURST: u64 = 500;
+const MAX_HEDGE_BURST: u64 = 20;
 
 /// Retries per second that are allowed regardless of traffic.
 const MIN_RETRIES_PER_SECOND: u64 = 10;
 
-/// A token bucket for retries, shared by all workers of a listener.
+/// A token bucket, shared by all workers of a listener. Each request adds one token.
 #[derive(Debug)]
 pub struct RetryBudget {
-    tokens: AtomicI64,
+    tokens: AtomicU64,
+    /// The tokens that one retry or hedge takes.
+    price: u64,
+    capacity: u64,
+    free_per_second: u64,
     start: Instant,
-    /// Time of the last refill, in milliseconds since `start`.
-    last_refill_ms: AtomicU64,
+    /// How many free retries had fallen due since `start` at the last refill.
+    free_so_far: AtomicU64,
 }
 
 impl RetryBudget {
     pub fn new(now: Instant) -> Self {
+        let capacity = MAX_RETRY_BURST * REQUESTS_PER_EARNED_RETRY;
         Self {
-            tokens: AtomicI64::new(MAX_RETRY_BURST * REQUESTS_PER_EARNED_RETRY),
+            tokens: AtomicU64::new(capacity),
+            price: REQUESTS_PER_EARNED_RETRY,
+            capacity,
+            free_per_second: MIN_RETRIES_PER_SECOND,
             start: now,
-            last_refill_ms: AtomicU64::new(0),
+            free_so_far: AtomicU64::new(0),
         }
     }
 
-    /// Adds one request's credit to the retry budget. While the budget is full, this costs only one atomic
-    /// load.
+    /// Creates a budget that has only what the requests have earned.
+    pub fn for_hedges(now: Instant) -> Self {
+        Self {
+            tokens: AtomicU64::new(0),
+            price: REQUESTS_PER_EARNED_HEDGE,
+            capacity: MAX_HEDGE_BURST * REQUESTS_PER_EARNED_HEDGE,
+            free_per_second: 0,
+            ..Self::new(now)
+        }
+    }
+
+    /// Adds one request's credit to the budget. While the budget is full, this costs only one atomic load.
     pub fn deposit(&self) {
-        if self.tokens.load(Ordering::Relaxed) < MAX_RETRY_BURST * REQUESTS_PER_EARNED_RETRY {
+        if self.tokens.load(Ordering::Relaxed) < self.capacity {
             self.tokens.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Spends one retry. Returns `false` if the budget is exhausted.
+    /// Spends one retry or hedge. Returns `false` if the budget is exhausted.
     pub fn withdraw(&self, now: Instant) -> bool {
-        self.refill(now);
-        let debit = |balance: i64| {
-            (balance >= REQUESTS_PER_EARNED_RETRY).then(|| balance - REQUESTS_PER_EARNED_RETRY)
-        };
+        let due = now.saturating_duration_since(self.start).as_millis() as u64 * self.free_per_second / 1000;
+        let free = due.saturating_sub(self.free_so_far.fetch_max(due, Ordering::Relaxed));
+        let refill = free.min(self.free_per_second) * self.price;
+        let debit = |balance: u64| (balance + refill).min(self.capacity).checked_sub(self.price);
         self.tokens.try_update(Ordering::Relaxed, Ordering::Relaxed, debit).is_ok()
-    }
-
-    fn refill(&self, now: Instant) {
-        let step = Duration::from_secs(1).as_millis() as u64 / MIN_RETRIES_PER_SECOND;
-        let elapsed = now.saturating_duration_since(self.start).as_millis() as u64;
-        let last_refill = self.last_refill_ms.load(Ordering::Relaxed);
-        let free = elapsed.saturating_sub(last_refill) / step;
-        if free == 0 {
-            return;
-        }
-        let claimed = self.last_refill_ms.compare_exchange(
-            last_refill,
-            last_refill + free * step,
-            Ordering::Relaxed,
-            Ordering::Relaxed,
-        );
-        if claimed.is_ok() {
-            let free = (free.min(MIN_RETRIES_PER_SECOND) as i64) * REQUESTS_PER_EARNED_RETRY;
-            let add = |balance: i64| Some((balance + free).min(MAX_RETRY_BURST * REQUESTS_PER_EARNED_RETRY));
-            let _ = self.tokens.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -90,7 +91,7 @@ mod tests {
     fn retry_burst_is_bounded() {
         let now = Instant::now();
         let budget = RetryBudget::new(now);
-        assert_eq!((0..10_000).filter(|_| budget.withdraw(now)).count() as i64, MAX_RETRY_BURST);
+        assert_eq!((0..10_000).filter(|_| budget.withdraw(now)).count() as u64, MAX_RETRY_BURST);
     }
 
     #[test]
@@ -105,13 +106,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn retry_budget_is_fifth_of_requests(requests in 0i64..2_000) {
+        fn retry_budget_is_fifth_of_requests(requests in 0u64..2_000) {
             let now = Instant::now();
             let budget = exhausted_budget(now);
             for _ in 0..requests {
                 budget.deposit();
             }
-            prop_assert_eq!((0..5_000).filter(|_| budget.withdraw(now)).count() as i64, requests / REQUESTS_PER_EARNED_RETRY);
+            prop_assert_eq!((0..5_000).filter(|_| budget.withdraw(now)).count() as u64, requests / REQUESTS_PER_EARNED_RETRY);
         }
     }
 }

@@ -15,7 +15,7 @@ const RESULT_LIFETIME: Duration = Duration::from_secs(5);
 const STATE_BITS: u32 = 3;
 
 /// Reference point for timestamps that are stored in atomics.
-static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+pub(super) static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Liveness {

@@ -7,6 +7,8 @@ use crds::config::{BalanceAlgorithm, L4BalanceAlgorithm};
 pub(super) enum LbAlgorithm {
     /// Picks the less loaded of two weighted random backends.
     PowerOfTwoChoices,
+    /// Like `PowerOfTwoChoices`, but avoids backends that are slower than the others.
+    Adaptive,
     /// Picks the least loaded of all backends.
     LeastLoaded,
     /// Picks the better of two random backends, comparing their load multiplied by their recent latency.
@@ -17,9 +19,18 @@ pub(super) enum LbAlgorithm {
     RingHash,
 }
 
+impl LbAlgorithm {
+    /// Returns `true` if a backend that fails quickly would attract picks, since it has little in flight. The ring
+    /// compares load for requests without a hash.
+    pub(super) fn compares_load(self) -> bool {
+        !matches!(self, Self::RoundRobin | Self::Random)
+    }
+}
+
 impl From<BalanceAlgorithm> for LbAlgorithm {
     fn from(balance: BalanceAlgorithm) -> Self {
         match balance {
+            BalanceAlgorithm::Adaptive => Self::Adaptive,
             BalanceAlgorithm::LeastRequest => Self::PowerOfTwoChoices,
             BalanceAlgorithm::PeakEwma => Self::PeakEwma,
             BalanceAlgorithm::RoundRobin => Self::RoundRobin,

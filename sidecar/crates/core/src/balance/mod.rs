@@ -18,6 +18,7 @@ mod diagnosis;
 mod downtime;
 mod ejection;
 mod failover;
+mod feedback;
 mod follow;
 mod hash;
 mod health;

@@ -15,8 +15,10 @@ use super::liveness::timestamp_millis;
 /// The outcome of one attempt to send a request to a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttemptOutcome {
-    /// A complete response that does not indicate a backend fault. A 501 counts as a success.
     Success,
+    /// A complete response that blames the request: a 4xx other than 429, or a 501. It shows that the backend is
+    /// healthy, but not that it has room.
+    ClientError,
     /// A complete 5xx response that is the backend's fault.
     ServerError,
     /// The backend is shedding load, as with 429 or S3's `SlowDown`. Never counts as a failure.
@@ -29,6 +31,8 @@ pub enum AttemptOutcome {
     TimedOut,
     /// The client or the sidecar canceled the request. Never counts as a failure.
     ClientAborted,
+    /// The request was canceled because its hedge was answered first. Never counts as a failure.
+    Outrun,
 }
 
 /// The hash of a sticky session, whose requests all go to one backend.

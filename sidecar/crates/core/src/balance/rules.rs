@@ -25,6 +25,8 @@ pub struct BalancerConfig {
     /// The slow-start window. Zero disables slow start.
     pub(super) slow_start: Duration,
     pub(super) traffic_distribution: TrafficDistribution,
+    /// Whether the answers show the load of a preferred zone, which those of a TCP or UDP backend do not.
+    pub(super) spills_by_load: bool,
     pub(super) ejection: EjectionConfig,
     pub(super) limits: ConcurrencyLimits,
     pub(super) panic_mode: bool,
@@ -118,6 +120,7 @@ impl From<&HttpListener> for BalancerConfig {
             hashes_path: settings.balance == BalanceAlgorithm::PathHash,
             slow_start: settings.slow_start.map_or(Duration::ZERO, |window| window.as_std()),
             traffic_distribution: settings.traffic_distribution,
+            spills_by_load: true,
             ejection: (&settings.outlier_detection).into(),
             limits: ConcurrencyLimits {
                 max_requests: limit_or_max(limits.max_requests),
@@ -197,6 +200,7 @@ impl BalancerConfig {
             hashes_path: false,
             slow_start: Duration::ZERO,
             traffic_distribution: distribution,
+            spills_by_load: false,
             ejection: EjectionConfig::DISABLED,
             limits: ConcurrencyLimits::UNLIMITED,
             panic_mode: true,

@@ -9,7 +9,7 @@ use sidecar_base::weak_map::WeakMap;
 use sidecar_net::ReplyHistory;
 use tokio::sync::Notify;
 
-use super::{BalancerConfig, affinity::AffinitySession};
+use super::{BalancerConfig, affinity::AffinitySession, feedback::Spillover};
 
 /// Per-listener state that is kept when the picker is rebuilt. Workers read the settings in it, and a
 /// configuration change updates them.
@@ -23,6 +23,12 @@ pub(super) struct SharedBalancerState {
     pub(super) outlier_detected: Notify,
     /// Number of round-robin picks so far, by site name. The map is only used while building a picker.
     round_robin_counters: WeakMap<Arc<str>, AtomicUsize>,
+    /// The load-based spillover of each site, by name. The map is only used while building a picker.
+    pub(super) spillovers: WeakMap<Arc<str>, Spillover>,
+    /// When the backends' answers were last reviewed.
+    pub(super) reviewed_at_millis: AtomicU64,
+    /// Whether the last review has left any backend without full acceptance.
+    pub(super) avoids_backends: AtomicBool,
     /// Number of times that the active site has changed.
     pub(super) failover_count: AtomicU64,
     /// Consecutive failures that trigger outlier detection, or 0 if it is disabled.
@@ -54,6 +60,9 @@ impl Default for SharedBalancerState {
             failure_streak_clock: AtomicU64::new(0),
             outlier_detected: Notify::new(),
             round_robin_counters: WeakMap::default(),
+            spillovers: WeakMap::default(),
+            reviewed_at_millis: AtomicU64::new(0),
+            avoids_backends: AtomicBool::new(false),
             failover_count: AtomicU64::new(0),
             failure_threshold: AtomicU32::new(0),
             checks_enabled: AtomicBool::new(true),

@@ -45,6 +45,8 @@ pub(super) struct PickContext<'a, E, L, R> {
     pub(super) load: L,
     /// Returns a backend's latency estimate, which is at least 1.
     pub(super) latency: &'a dyn Fn(usize) -> u64,
+    /// Returns `true` for a backend whose low load must not win it more than its share.
+    pub(super) is_suspect: &'a dyn Fn(usize) -> bool,
     /// Returns a random number below its argument.
     pub(super) random: R,
 }
@@ -72,9 +74,13 @@ impl Tier {
         self.members.iter().map(|member| member.backend_index)
     }
 
+    pub(super) fn total_weight(&self) -> f64 {
+        self.members.iter().map(|member| f64::from(member.weight)).sum()
+    }
+
     /// Returns each backend with its fraction of the tier's total weight.
     pub(super) fn weight_shares(&self) -> impl Iterator<Item = (usize, f64)> {
-        let sum: f64 = self.members.iter().map(|member| f64::from(member.weight)).sum();
+        let sum = self.total_weight();
         self.members.iter().map(move |member| (member.backend_index, f64::from(member.weight) / sum))
     }
 
@@ -88,9 +94,13 @@ impl Tier {
     {
         let position = match (context.algorithm, context.hash) {
             (LbAlgorithm::RingHash, Some(hash)) => self.pick_by_hash(hash, context),
-            (LbAlgorithm::PowerOfTwoChoices | LbAlgorithm::PeakEwma | LbAlgorithm::RingHash, _) => {
-                self.pick_power_of_two(context)
-            }
+            (
+                LbAlgorithm::PowerOfTwoChoices
+                | LbAlgorithm::Adaptive
+                | LbAlgorithm::PeakEwma
+                | LbAlgorithm::RingHash,
+                _,
+            ) => self.pick_power_of_two(context),
             (LbAlgorithm::LeastLoaded, _) => self.pick_least_loaded(context),
             (LbAlgorithm::RoundRobin, _) => self.pick_round_robin(context),
             (LbAlgorithm::Random, _) => self.pick_random(context),
@@ -118,7 +128,11 @@ impl Tier {
         context: &mut PickContext<'_, E, L, R>,
     ) -> Option<usize> {
         let first = self.pick_random(context)?;
-        let Some(second) = self.pick_other(first, context) else { return Some(first) };
+        let second = self.pick_other(first, context);
+        let Some(second) = second.filter(|&second| !(context.is_suspect)(self.members[second].backend_index))
+        else {
+            return Some(first);
+        };
         let load = |position: usize| (context.load)(self.members[position].backend_index);
         let latency = |position: usize| match context.algorithm {
             LbAlgorithm::PeakEwma => (context.latency)(self.members[position].backend_index),
@@ -270,7 +284,8 @@ mod tests {
 
     use super::*;
 
-    const ALL_ALGORITHMS: [LbAlgorithm; 6] = [
+    const ALL_ALGORITHMS: [LbAlgorithm; 7] = [
+        LbAlgorithm::Adaptive,
         LbAlgorithm::PowerOfTwoChoices,
         LbAlgorithm::LeastLoaded,
         LbAlgorithm::PeakEwma,
@@ -308,6 +323,7 @@ mod tests {
                 eligible: &eligible,
                 load: &load,
                 latency: &|_| 1,
+                is_suspect: &|_| false,
                 random: |below| random.usize(..below),
             });
             if let Some(picked) = picked {
@@ -359,6 +375,7 @@ mod tests {
                     eligible: |_| true,
                     load: |index: usize| in_flight[index],
                     latency: &|_| 1,
+                    is_suspect: &|_| false,
                     random: |below| random.usize(..below),
                 });
                 in_flight[picked.unwrap()] += 1;

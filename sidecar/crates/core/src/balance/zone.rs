@@ -2,7 +2,8 @@
 //! Service.
 //!
 //! Local backends receive all requests while at least 70% of them are available. Below that, their share
-//! falls proportionally and the rest spills over to other zones.
+//! falls proportionally and the rest spills over to other zones. The [feedback](super::feedback) of the answers may
+//! lower it further.
 
 use crds::config::TrafficDistribution;
 

@@ -157,11 +157,11 @@ impl HealthMetrics {
             },
             BackendMetric {
                 metric: &self.downtime,
-                value: |backend| Some(MetricValue::Seconds(backend.downtime().as_secs_f64())),
+                value: |backend| Some(MetricValue::Real(backend.downtime().as_secs_f64())),
             },
             BackendMetric {
                 metric: &self.last_downtime,
-                value: |backend| backend.last_downtime().map(|time| MetricValue::Seconds(time.as_secs_f64())),
+                value: |backend| backend.last_downtime().map(|time| MetricValue::Real(time.as_secs_f64())),
             },
         ]
     }

@@ -17,7 +17,7 @@ pub type Labels<'a> = Vec<(&'static str, &'a str)>;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum MetricValue {
     Count(u64),
-    Seconds(f64),
+    Real(f64),
 }
 
 /// Encodes a family of counters or gauges.
@@ -32,11 +32,9 @@ pub fn encode_family<'a>(
         let mut series = family.encode_family(&labels)?;
         match (metric.kind, value) {
             (MetricType::Gauge, MetricValue::Count(count)) => series.encode_gauge(&count)?,
-            (MetricType::Gauge, MetricValue::Seconds(seconds)) => series.encode_gauge(&seconds)?,
+            (MetricType::Gauge, MetricValue::Real(value)) => series.encode_gauge(&value)?,
             (_, MetricValue::Count(count)) => series.encode_counter::<NoLabelSet, _, u64>(&count, None)?,
-            (_, MetricValue::Seconds(seconds)) => {
-                series.encode_counter::<NoLabelSet, _, u64>(&seconds, None)?
-            }
+            (_, MetricValue::Real(value)) => series.encode_counter::<NoLabelSet, _, u64>(&value, None)?,
         }
     }
     Ok(())

@@ -240,7 +240,7 @@ impl Filters {
         let log = config.settings.access_log.as_ref();
         Ok(Self {
             signers,
-            retry: RetryPolicy::new(&config.settings.retries.policy, None),
+            retry: RetryPolicy::new(config, None),
             acme_challenge: services.acme_challenge.clone(),
             access_log: log
                 .filter(|log| log.of.includes_requests())

@@ -153,6 +153,18 @@ crds::metrics! {
         "Interrupted responses from another backend that this backend resumed",
         "When backends restart: each one is a download that would otherwise have failed";
 
+    pub(crate) HEDGES: Counter = "sidecar_http_hedges", BACKEND_LABELS,
+        "Requests that were also sent to another backend because this one was late",
+        "For the cost of hedging, and to find the backend that stalls";
+
+    pub(crate) HEDGE_WINS: Counter = "sidecar_http_hedge_wins", BACKEND_LABELS,
+        "Hedges that were answered before this backend, whose request was then canceled",
+        "For the gain of hedging: each one is a call that ended sooner";
+
+    pub(crate) BACKEND_ACCEPTANCE: Gauge = "sidecar_http_backend_acceptance", BACKEND_LABELS,
+        "The share of picks for which the backend is a candidate, from 0.01 to 1",
+        "When a healthy backend gets few requests: below 1, it is slower than the others or returns more errors";
+
     pub(crate) SENT_BYTES: Counter = "sidecar_http_sent_bytes", BACKEND_LABELS,
         "Request body bytes sent to the backend",
         "For upload throughput";

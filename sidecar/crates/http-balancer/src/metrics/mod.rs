@@ -23,6 +23,8 @@ pub(crate) struct BackendCounters {
     pub(crate) responses_by_class: [AtomicU64; 5],
     pub(crate) grpc_calls: [AtomicU64; GrpcStatus::COUNT],
     pub(crate) retries: AtomicU64,
+    pub(crate) hedges: AtomicU64,
+    pub(crate) hedge_wins: AtomicU64,
     pub(crate) connect_failures: AtomicU64,
     pub(crate) resumed_responses: AtomicU64,
     pub(crate) bytes_sent: AtomicU64,

@@ -159,7 +159,7 @@ impl ListenerRoutes {
             let counters = previous.and_then(|previous| previous.reusable_counters(route));
             let site_errors =
                 route.backend_refs.iter().map(|backend| site_error(config, &backend.name)).collect();
-            let retry = RetryPolicy::new(&config.settings.retries.policy, route.retry.as_ref());
+            let retry = RetryPolicy::new(config, route.retry.as_ref());
             Route::new(route, retry, site_errors, counters)
         });
         let routes: Vec<Route> = routes.collect();

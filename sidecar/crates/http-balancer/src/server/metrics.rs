@@ -3,7 +3,10 @@
 
 use std::{
     fmt, iter,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use crds::metrics::MetricGroup;
@@ -66,7 +69,12 @@ const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// double the size of a scrape.
 const MAX_BACKENDS_WITH_BUCKETS: usize = 100;
 
-static BACKEND_METRICS: [BackendMetric<BackendCounters>; 7] = [
+/// Leaves out the series of a backend that has never been late, so that they cost nothing without hedging.
+fn hedge_count(backend: &Backend<BackendCounters>, counter: &AtomicU64) -> Option<MetricValue> {
+    counter_value(counter).filter(|_| backend.metrics.hedges.load(Ordering::Relaxed) > 0)
+}
+
+static BACKEND_METRICS: [BackendMetric<BackendCounters>; 10] = [
     BackendMetric { metric: &descriptors::RETRIES, value: |backend| counter_value(&backend.metrics.retries) },
     BackendMetric {
         metric: &descriptors::CONNECT_FAILURES,
@@ -75,6 +83,18 @@ static BACKEND_METRICS: [BackendMetric<BackendCounters>; 7] = [
     BackendMetric {
         metric: &descriptors::RESUMED_RESPONSES,
         value: |backend| counter_value(&backend.metrics.resumed_responses),
+    },
+    BackendMetric {
+        metric: &descriptors::HEDGES,
+        value: |backend| hedge_count(backend, &backend.metrics.hedges),
+    },
+    BackendMetric {
+        metric: &descriptors::HEDGE_WINS,
+        value: |backend| hedge_count(backend, &backend.metrics.hedge_wins),
+    },
+    BackendMetric {
+        metric: &descriptors::BACKEND_ACCEPTANCE,
+        value: |backend| Some(MetricValue::Real(backend.acceptance())),
     },
     BackendMetric {
         metric: &descriptors::SENT_BYTES,

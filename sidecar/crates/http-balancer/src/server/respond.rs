@@ -342,7 +342,7 @@ impl<'a> RequestHandler<'a> {
             origin_result = Some(Box::new(result));
         }
         // Another member would not know the route's own retries.
-        let has_own_retries = *upstream_request.retry_policy != self.filters.retry;
+        let has_own_retries = !upstream_request.retry_policy.has_same_settings(&self.filters.retry);
         let group = self.worker.group_client().filter(|_| !has_own_retries);
         let call = cache::CacheCall { cache, group, request, origin_result };
         pin_in_place(|| {

@@ -126,6 +126,11 @@ impl UpstreamExchange {
         }
     }
 
+    /// Returns what the response head says about the backend, or `None` for a cached response.
+    pub(super) fn outcome(&self) -> Option<AttemptOutcome> {
+        self.selected_backend().map(|selected| selected.outcome)
+    }
+
     fn selected_backend(&self) -> Option<&SelectedBackend> {
         match &self.source {
             ResponseSource::Backend(selected) => Some(selected),

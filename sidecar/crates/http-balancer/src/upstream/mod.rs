@@ -47,6 +47,7 @@ use self::{
 use super::{
     metrics::{BackendCounters, LimitViolationReporter, ProtectiveLimit},
     settings::ListenerSettings,
+    stream::MirrorBufferUsage,
 };
 
 /// One worker's view of a listener's backends and their connection pools.
@@ -61,6 +62,8 @@ pub(super) struct Upstream {
     /// Queue of requests waiting for a live backend.
     recovery_waiters: RecoveryWaiters,
     scheduled_probes: ScheduledProbes,
+    /// Limits the copies of request bodies that are kept for hedges.
+    hedge_buffer_usage: MirrorBufferUsage,
 }
 
 /// A backend picker, and a connection pool for each of its backends in the same order.
@@ -89,11 +92,17 @@ impl Upstream {
             rng: RefCell::new(fastrand::Rng::new()),
             recovery_waiters: RecoveryWaiters::default(),
             scheduled_probes: ScheduledProbes::default(),
+            hedge_buffer_usage: MirrorBufferUsage::default(),
         })
     }
 
     pub(super) fn backends(&self) -> Rc<BackendSnapshot> {
         Rc::clone(&self.backends.borrow())
+    }
+
+    #[inline]
+    fn learn(&self, now: Instant) {
+        self.backends.borrow().picker.learn(now);
     }
 
     pub(super) fn limit_violations(&self) -> &Arc<LimitViolationReporter> {

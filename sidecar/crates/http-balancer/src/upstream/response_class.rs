@@ -9,8 +9,9 @@ pub(crate) const MAX_INSPECTED_BODY_BYTES: usize = 4 * 1024;
 /// The meaning of a response for the health of the backend that sent it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResponseClass {
-    /// The backend handled the request, even if it answered with a client error.
     Served,
+    /// The backend blames the request, which is not a backend failure.
+    Refused,
     /// The server is throttling the client. The response is forwarded and is not a backend failure.
     SlowDown,
     /// A server error that the request itself may have caused, such as 500.
@@ -31,8 +32,9 @@ impl ResponseClass {
     pub(super) fn from_status(status: u16) -> Self {
         match status {
             502..=504 => Self::Unavailable,
+            429 => Self::SlowDown,
             // 501 Not Implemented is not a backend failure.
-            501 => Self::Served,
+            400..=499 | 501 => Self::Refused,
             500.. => Self::Failed,
             _ => Self::Served,
         }
@@ -42,6 +44,7 @@ impl ResponseClass {
     pub(crate) fn outcome(self) -> AttemptOutcome {
         match self {
             Self::Served => AttemptOutcome::Success,
+            Self::Refused => AttemptOutcome::ClientError,
             Self::SlowDown => AttemptOutcome::Throttled,
             Self::Failed | Self::Unavailable => AttemptOutcome::ServerError,
         }
@@ -72,10 +75,10 @@ mod tests {
         let unavailable = "<Error><Code>ServiceUnavailable</Code></Error>";
         for (status, header, body, expected) in [
             (200, "", "", ResponseClass::Served),
-            (404, "", "", ResponseClass::Served),
-            (429, "", slow_down, ResponseClass::Served),
+            (404, "", "", ResponseClass::Refused),
+            (429, "", "", ResponseClass::SlowDown),
             (500, "", slow_down, ResponseClass::Failed),
-            (501, "", "", ResponseClass::Served),
+            (501, "", "", ResponseClass::Refused),
             (502, "", slow_down, ResponseClass::Unavailable),
             (503, "", "", ResponseClass::Unavailable),
             (503, "", unavailable, ResponseClass::Unavailable),

@@ -349,10 +349,12 @@ async fn no_live_backend_503_explains_cause() {
 
 /// Sends `requests` requests to two backends: a healthy one and one that always returns `response`. Returns
 /// the ejection count and request count of the latter.
-async fn measure_ejections(response: &str, requests: usize) -> (f64, usize) {
+async fn measure_ejections(balance: &str, response: &str, requests: usize) -> (f64, usize) {
     let bad = MockBackend::returning(response).await;
     let good = MockBackend::named("good").await;
-    let sidecar = TestSidecar::start(&[bad.address, good.address]).await;
+    let site = TestSite::new("primary", &[bad.address, good.address]);
+    let sidecar = TestSidecar::with_config(json!({"balance": balance}), vec![site]);
+    sidecar.wait_ready().await;
     let ejections = format!(
         "sidecar_http_backend_ejections_total{{listener=\"test\",site=\"primary\",backend=\"{}\"}}",
         bad.address
@@ -366,7 +368,7 @@ async fn measure_ejections(response: &str, requests: usize) -> (f64, usize) {
 #[tokio::test]
 async fn ejects_backend_returning_500() {
     let (ejections, received) =
-        measure_ejections("HTTP/1.1 500 Oops\r\nContent-Length: 0\r\n\r\n", 200).await;
+        measure_ejections("Adaptive", "HTTP/1.1 500 Oops\r\nContent-Length: 0\r\n\r\n", 200).await;
     assert_eq!(ejections, 1.0);
     assert!(received < 60, "{received} of 200");
 }
@@ -379,9 +381,9 @@ async fn non_failure_statuses_never_eject() {
         "HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\n\r\n",
         "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n",
     ] {
-        let (ejections, received) = measure_ejections(response, 60).await;
+        let (ejections, received) = measure_ejections("RoundRobin", response, 60).await;
         assert_eq!(ejections, 0.0, "{response}");
-        assert!(received >= 15, "{response}: {received} of 60");
+        assert!(received == 30, "{response}: {received} of 60");
     }
 }
 

@@ -29,6 +29,7 @@ mod h2_streams;
 mod h2_translation;
 mod h2_unprocessed;
 mod half_close;
+mod hedging;
 mod jwt;
 mod jwt_keys;
 mod lifecycle;

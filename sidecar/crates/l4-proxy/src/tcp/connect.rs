@@ -277,6 +277,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
     /// Picks a backend without waiting.
     fn try_pick_backend(&self) -> Picked {
         let picker = self.worker.picker();
+        picker.learn(std::time::Instant::now());
         let hint = self.pick_hint(&picker);
         let pick = |is_candidate: &dyn Fn(u64) -> bool| match picker.pick(
             &hint,

@@ -46,6 +46,11 @@ pub(crate) fn merge_meshes<'a>(blocks: impl Iterator<Item = &'a MeshSpec> + Clon
         let first_rule = merged.access.allow.len();
         merged.access.allow.extend_from_slice(&block.access.allow);
         add_missing(&mut merged.namespaces, &block.namespaces);
+        if let Some(hedging) = &block.hedging {
+            let merged = merged.hedging.get_or_insert_default();
+            merged.enabled &= hedging.enabled;
+            add_missing(&mut merged.grpc_methods, &hedging.grpc_methods);
+        }
         if Strictness::for_mesh(block) == strictest {
             merged.access.open.extend_from_slice(&block.access.open);
             add_missing(&mut merged.exclude, &block.exclude);

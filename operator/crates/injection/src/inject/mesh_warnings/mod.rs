@@ -64,8 +64,7 @@ pub fn mesh_warnings(policy: &SidecarPolicy, namespaces: &[MeshNamespace]) -> Ve
             policy.spec.mesh.as_ref().is_some_and(|mesh| mesh.access.mode() == MeshMode::Strict)
         });
     let access = mesh.access.clone();
-    let config =
-        SidecarConfig { mesh: Some(Mesh { access, services: Vec::new() }), ..SidecarConfig::default() };
+    let config = SidecarConfig { mesh: Some(Mesh { access, ..Mesh::default() }), ..SidecarConfig::default() };
     let mut warnings = find_ineffective_settings(&config);
     if !policy.spec.combine && !is_set(|policy| policy.spec.redirects()) {
         check_hosts_file(mesh, enforces_rules, &mut warnings);

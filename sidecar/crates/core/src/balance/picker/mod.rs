@@ -3,6 +3,7 @@
 //! The first site with a live backend receives all traffic. Within a site, the tiers are tried in order:
 //! backends in the local zone, backends in other zones, and terminating backends.
 
+mod learning;
 mod next_attempt;
 mod sticky;
 
@@ -24,6 +25,7 @@ use super::{
     AttemptLog, Backend, BackendSet, BalancerConfig, Endpoint, HealthStatus, IdleConnectionSignals,
     InFlightGuard,
     cause::Cause,
+    feedback::Spillover,
     hash::stable_hash,
     health::DownReason,
     member::BackendSnapshot,
@@ -114,6 +116,8 @@ struct SiteTiers {
     /// Share of requests that go to the first tier (the local backends), in thousandths. The second tier gets
     /// the rest.
     local_traffic_permille: usize,
+    /// Set if the first two tiers are the local and the other zones, and their load counts.
+    spillover: Option<Arc<Spillover>>,
     affinity: Option<SiteAffinity>,
     round_robin_counter: Arc<AtomicUsize>,
 }
@@ -174,10 +178,9 @@ impl<D> BackendPicker<D> {
         self.route_generation
     }
 
-    /// Returns `true` if picks depend on latency. Otherwise [`Backend::record_outcome`] ignores its latency
-    /// argument.
-    pub fn uses_latency(&self) -> bool {
-        self.algorithm == LbAlgorithm::PeakEwma
+    /// Returns `true` if a site keeps all of the pod's requests on one backend.
+    pub fn has_affinity(&self) -> bool {
+        self.sites.iter().any(|site| site.affinity.is_some())
     }
 
     /// Picks a backend from the most preferred site and tier that has one. Backends that recently failed to
@@ -219,24 +222,37 @@ impl<D> BackendPicker<D> {
         {
             return Some(PickResult::Backend(index));
         }
+        // A hash must lead to the same backend, whatever this sidecar has learned.
+        let is_free = hint.hash.is_none();
+        let spilled = site.spillover.as_ref().filter(|_| is_free).map_or(0, |spillover| spillover.permille());
+        let local_permille = site.local_traffic_permille.min(zone::PERMILLE - spilled);
         let mut tiers = [0, 1, 2];
-        if site.local_traffic_permille < zone::PERMILLE
-            && Self::sample_traffic_permille(hint, random) >= site.local_traffic_permille
-        {
+        if local_permille < zone::PERMILLE && Self::sample_traffic_permille(hint, random) >= local_permille {
             tiers.swap(0, 1);
         }
+        let avoids_backends = is_free && self.shared.avoids_backends.load(Ordering::Relaxed);
+        let min_acceptance = if avoids_backends { 1 + random(zone::PERMILLE) } else { 0 };
         for tier in tiers.iter().filter_map(|&tier| site.tiers.get(tier)) {
-            let picked = tier.pick(&mut PickContext {
-                algorithm: self.algorithm,
-                hash: hint.hash,
-                round_robin_counter: &site.round_robin_counter,
-                eligible: |index: usize| allowed(&self.backends[index]) && !self.is_at_capacity(index),
-                load: |index: usize| self.backends[index].in_flight() as u64,
-                latency: &|index| self.backends[index].latency.as_micros(),
-                random: &mut *random,
-            });
-            if let Some(index) = picked {
-                return Some(PickResult::Backend(index));
+            // A backend that is avoided is still better than another tier.
+            for min_acceptance in [min_acceptance, 0] {
+                let picked = tier.pick(&mut PickContext {
+                    algorithm: self.algorithm,
+                    hash: hint.hash,
+                    round_robin_counter: &site.round_robin_counter,
+                    eligible: |index: usize| {
+                        let backend = &*self.backends[index];
+                        allowed(backend)
+                            && backend.in_flight() < self.max_requests
+                            && (min_acceptance == 0 || backend.answers.acceptance() >= min_acceptance)
+                    },
+                    load: |index: usize| self.backends[index].load(),
+                    latency: &|index| self.backends[index].latency.as_micros(),
+                    is_suspect: &|index| self.backends[index].answers.is_suspect(),
+                    random: &mut *random,
+                });
+                if let Some(index) = picked {
+                    return Some(PickResult::Backend(index));
+                }
             }
         }
         let mut backends = site.tiers.iter().flat_map(Tier::backends);
@@ -520,11 +536,10 @@ impl<D> BackendPicker<D> {
                 }),
                 tier(&|member, endpoint| serving(member) && endpoint.terminating),
             ];
-            let local_permille = if tiers[0].is_some() && tiers[1].is_some() {
-                zone.local_traffic_permille
-            } else {
-                zone::PERMILLE
-            };
+            let has_zones = tiers[0].is_some() && tiers[1].is_some();
+            let local_permille = if has_zones { zone.local_traffic_permille } else { zone::PERMILLE };
+            let spillover = (has_zones && config.spills_by_load)
+                .then(|| shared.spillovers.get_or_insert_with(Arc::clone(&site.name), Spillover::default));
             let tiers: Vec<_> = tiers.into_iter().flatten().collect();
             let id = SiteId::from_name(&site.name);
             let name = || Arc::clone(&site.name);
@@ -539,6 +554,7 @@ impl<D> BackendPicker<D> {
                 name: name(),
                 tiers,
                 local_traffic_permille: local_permille,
+                spillover: spillover.clone(),
                 affinity: affinity.clone(),
                 round_robin_counter: shared.round_robin_counter(&site.name),
             };

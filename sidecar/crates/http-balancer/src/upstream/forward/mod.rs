@@ -5,6 +5,7 @@
 //! other request is retried only if the retry policy and the budget allow it and no part of a response has
 //! been forwarded.
 
+mod hedge;
 mod signing;
 
 use std::{
@@ -146,48 +147,11 @@ pub(crate) async fn forward(
     response: &mut ResponseHead,
 ) -> Result<UpstreamExchange, ForwardError> {
     upstream.retry_budget.deposit();
-    let replayable = !upstream_request.at_most_once
-        && upstream_request.retry_policy.allows_retry(upstream_request.request);
-    let backends = upstream.backends();
-    let hash_key = match backends.picker.hashes_path() {
-        // The query is left out, because it differs between presigned URLs of the same object.
-        true => upstream_request.request.path().split(|byte| *byte == b'?').next(),
-        false => backends.picker.hash_header().and_then(|name| upstream_request.request.fields.get(name)),
-    };
-    let hint = PickHint { hash: hash_key.map(stable_hash), site: upstream_request.site };
-    let session = match client.context.session_backend_id.get() {
-        // The cookie of a persistent session names only its backend, so the path has to tell clients apart.
-        Some(_) => Some(stable_hash(upstream_request.request.path())),
-        None => hint.hash,
-    };
-    let mut attempts = AttemptHistory::new(session.map(SessionHash::new));
-    if let Some(ResumeContext { failed_backend: Some(id) }) = upstream_request.resume
-        && let Some(backend) = backends.picker.backends.iter().find(|backend| backend.id == id)
-    {
-        attempts.log_mut().record(backend, AttemptFailure::Interrupted);
-    }
-    // HTTP/2 supports neither protocol upgrades nor connection-based authentication.
-    let requires_http1 = client.context.peer.is_passed_through.get()
-        || upstream_request.request.requests_upgrade
-        || upstream_request.request.uses_connection_auth;
-    let mut forwarder = Forwarder {
-        upstream,
-        client,
-        upload,
-        upstream_request,
-        pick_hint: hint,
-        response,
-        is_replayable: replayable,
-        requires_http1,
-        attempts,
-        signing: None,
-        body_hash: None,
-        has_changed_region: false,
-        has_changed_dialect: false,
-    };
-    match pinned {
-        Some(pinned) => forwarder.send_pinned(*pinned).await,
-        None => forwarder.run().await,
+    let mut forwarder = Forwarder::new(upstream, client, upload, upstream_request, response);
+    match (pinned, &upstream_request.retry_policy.hedging) {
+        (Some(pinned), _) => forwarder.send_pinned(*pinned).await,
+        (None, Some(policy)) => Box::pin(forwarder.run_hedged(policy)).await,
+        (None, None) => forwarder.run().await,
     }
 }
 
@@ -200,6 +164,8 @@ struct Forwarder<'a> {
     pick_hint: PickHint,
     response: &'a mut ResponseHead,
     is_replayable: bool,
+    /// Whether the client speaks HTTP/2. A hedge has no stream that would show it.
+    is_client_http2: bool,
     /// Whether the request itself or a backend requires HTTP/1.1.
     requires_http1: bool,
     attempts: AttemptHistory,
@@ -211,7 +177,57 @@ struct Forwarder<'a> {
     has_changed_dialect: bool,
 }
 
-impl Forwarder<'_> {
+impl<'a> Forwarder<'a> {
+    #[inline(always)]
+    fn new(
+        upstream: &'a Rc<Upstream>,
+        client: &'a mut Downstream,
+        upload: &'a mut RequestUpload,
+        upstream_request: &'a UpstreamRequest<'a>,
+        response: &'a mut ResponseHead,
+    ) -> Self {
+        let replayable = !upstream_request.at_most_once
+            && upstream_request.retry_policy.allows_retry(upstream_request.request);
+        let backends = upstream.backends();
+        let hash_key = match backends.picker.hashes_path() {
+            // The query is left out, because it differs between presigned URLs of the same object.
+            true => upstream_request.request.path().split(|byte| *byte == b'?').next(),
+            false => backends.picker.hash_header().and_then(|name| upstream_request.request.fields.get(name)),
+        };
+        let hint = PickHint { hash: hash_key.map(stable_hash), site: upstream_request.site };
+        let session = match client.context.session_backend_id.get() {
+            // The cookie of a persistent session names only its backend, so the path has to tell clients apart.
+            Some(_) => Some(stable_hash(upstream_request.request.path())),
+            None => hint.hash,
+        };
+        let mut attempts = AttemptHistory::new(session.map(SessionHash::new));
+        if let Some(ResumeContext { failed_backend: Some(id) }) = upstream_request.resume
+            && let Some(backend) = backends.picker.backends.iter().find(|backend| backend.id == id)
+        {
+            attempts.log_mut().record(backend, AttemptFailure::Interrupted);
+        }
+        // HTTP/2 supports neither protocol upgrades nor connection-based authentication.
+        let requires_http1 = client.context.peer.is_passed_through.get()
+            || upstream_request.request.requests_upgrade
+            || upstream_request.request.uses_connection_auth;
+        Self {
+            upstream,
+            is_client_http2: client.stream.transport.is_downstream_http2(),
+            client,
+            upload,
+            upstream_request,
+            pick_hint: hint,
+            response,
+            is_replayable: replayable,
+            requires_http1,
+            attempts,
+            signing: None,
+            body_hash: None,
+            has_changed_region: false,
+            has_changed_dialect: false,
+        }
+    }
+
     async fn run(&mut self) -> Result<UpstreamExchange, ForwardError> {
         loop {
             self.check_total_timeout()?;
@@ -250,9 +266,7 @@ impl Forwarder<'_> {
                         return Ok(self.commit_to_response(connection, pool, inflight_guard, &response));
                     }
                 }
-                Err(failure) => {
-                    self.handle_failure(failure, &pool, &connection, self.balancing_latency(sent_at))?
-                }
+                Err(failure) => self.handle_failure(failure, &pool, &connection, sent_at.elapsed())?,
             }
             drop((connection, inflight_guard));
             if self.attempts.sent_count() > sent_before {
@@ -375,16 +389,10 @@ impl Forwarder<'_> {
         // These error codes only say that the backend failed. For a non-gRPC request, reply with a 502
         // instead of passing the reset on to the client.
         let is_generic = matches!(reason, Reason::NO_ERROR | Reason::PROTOCOL_ERROR | Reason::INTERNAL_ERROR);
-        if self.client.stream.transport.is_downstream_http2() && (is_grpc || !is_generic) {
+        if self.is_client_http2 && (is_grpc || !is_generic) {
             return Err(ForwardError::Reset(reason));
         }
         Err(self.final_error())
-    }
-
-    /// Returns the time since `sent_at` if the balancing algorithm uses latency. Otherwise returns zero
-    /// without reading the clock.
-    fn balancing_latency(&self, sent_at: Instant) -> Duration {
-        if self.upstream.backends().picker.uses_latency() { sent_at.elapsed() } else { Duration::ZERO }
     }
 
     fn start_grpc_deadline(&self) -> ClientDeadline {
@@ -402,7 +410,9 @@ impl Forwarder<'_> {
         deadline: ClientDeadline,
         sent_at: Instant,
     ) -> ClassifiedResponse {
-        let latency = self.balancing_latency(sent_at);
+        let now = Instant::now();
+        let latency = now.saturating_duration_since(sent_at);
+        self.upstream.learn(now);
         if self.response.status == 503 {
             self.client.peek_response_body(backend, self.response.framing, MAX_INSPECTED_BODY_BYTES).await;
         }
@@ -450,7 +460,7 @@ impl Forwarder<'_> {
         let ClassifiedResponse { outcome, latency, deadline, sent_at, .. } = *response;
         self.upload.release_replay_buffer();
         if let Some(log) = self.attempts.log()
-            && outcome == AttemptOutcome::Success
+            && matches!(outcome, AttemptOutcome::Success | AttemptOutcome::ClientError)
         {
             self.upstream.backends().picker.record_successful_retry(log);
         }
@@ -773,9 +783,7 @@ impl Forwarder<'_> {
             }
             BackendProtocol::Http2 => RequiredProtocol::Http2,
             _ if self.requires_http1 => RequiredProtocol::Http1,
-            _ if pool.backend.protocol.is_none() && self.client.stream.transport.is_downstream_http2() => {
-                RequiredProtocol::Http2
-            }
+            _ if pool.backend.protocol.is_none() && self.is_client_http2 => RequiredProtocol::Http2,
             _ if request.is_grpc_call && !pool.is_http1_only() => RequiredProtocol::PreferHttp2,
             BackendProtocol::Auto if pool.backend.tls.is_some() => RequiredProtocol::Negotiated,
             BackendProtocol::Auto | BackendProtocol::Http1 => RequiredProtocol::Http1,
@@ -864,8 +872,7 @@ impl Forwarder<'_> {
     /// Ties a new connection in a tunnel to the client. For an HTTP/1.1 client, it replaces the last one to that backend.
     fn grant_lease(&self, connection: &UpstreamConnection, pool: &ConnectionPool) {
         let Some(lease) = connection.lease() else { return };
-        let is_sequential = !self.client.stream.transport.is_downstream_http2();
-        lease.grant_to(&self.client.context.peer, is_sequential.then_some(pool.backend.id));
+        lease.grant_to(&self.client.context.peer, (!self.is_client_http2).then_some(pool.backend.id));
         pool.close_ended_leases();
     }
 

@@ -112,9 +112,10 @@ impl TestSite {
 }
 
 /// Builds a loopback listener config with `overrides` applied. Health checks run at startup and then only
-/// hourly.
+/// hourly. A cache does not hedge, so that a busy machine adds no requests to those that a test counts.
 pub(crate) fn listener_config(name: &str, port: u16, overrides: Value) -> HttpListener {
     let mut config = json!({"name": name, "port": port, "sites": [], "health": {"interval": "1h"}});
+    config["hedging"] = json!({"enabled": false});
     config.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
     serde_json::from_value(config).unwrap()
 }

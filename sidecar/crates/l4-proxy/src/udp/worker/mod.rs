@@ -560,6 +560,7 @@ impl UdpWorker {
             None => self.listening_socket().ok_or(DropCause::Draining)?,
         };
         let picker = self.picker.borrow().clone();
+        picker.learn(std::time::Instant::now());
         let hint = pick_hint(&picker, client);
         let previous_hops = self
             .loop_detection_hop

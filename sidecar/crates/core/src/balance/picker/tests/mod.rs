@@ -1,5 +1,7 @@
 //! Table-driven tests of which backends a picker puts in rotation and which one it picks.
 
+mod callers;
+mod learning;
 mod shares;
 
 use proptest::prelude::*;

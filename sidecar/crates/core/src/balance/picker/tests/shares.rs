@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::*;
 use crate::balance::method::LbAlgorithm::{
-    LeastLoaded, PeakEwma, PowerOfTwoChoices, Random, RingHash, RoundRobin,
+    Adaptive, LeastLoaded, PeakEwma, PowerOfTwoChoices, Random, RingHash, RoundRobin,
 };
 
 const REQUESTS: usize = 20_000;
@@ -58,7 +58,7 @@ impl Simulation {
 fn assert_shares(backends: &[BackendSpec], unreachable: &[usize], expected: &[u32]) {
     let total = f64::from(expected.iter().sum::<u32>());
     let mut mismatches = Vec::new();
-    for algorithm in [PowerOfTwoChoices, LeastLoaded, PeakEwma, RoundRobin, Random, RingHash] {
+    for algorithm in [Adaptive, PowerOfTwoChoices, LeastLoaded, PeakEwma, RoundRobin, Random, RingHash] {
         let simulation = Simulation::new(algorithm, backends);
         for &index in unreachable {
             simulation.picker.backends[index].record_outcome(AttemptOutcome::ConnectFailed, Duration::ZERO);

@@ -1,0 +1,33 @@
+//! Settings for hedged requests.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+const MAX_GRPC_METHODS: u32 = 64;
+/// `SERVICE/METHOD` or `SERVICE/*`.
+pub(crate) const GRPC_METHOD_PATTERN: &str = r"^[A-Za-z_][A-Za-z0-9_.]*/(\*|[A-Za-z_][A-Za-z0-9_]*)$";
+
+/// Sends a late GET, HEAD or OPTIONS request without a body to a second backend too, and uses the first answer. This
+/// adds at most 5% of requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Hedging {
+    /// Whether requests are hedged.
+    pub enabled: bool,
+
+    /// gRPC methods that are safe to run twice, such as `shop.Catalog/GetItem` or `shop.Search/*`. Other calls are not
+    /// hedged.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = MAX_GRPC_METHODS),
+        inner(length(min = 1, max = 253), regex(pattern = GRPC_METHOD_PATTERN)),
+        extend("x-kubernetes-list-type" = "set")
+    )]
+    pub grpc_methods: Vec<String>,
+}
+
+impl Default for Hedging {
+    fn default() -> Self {
+        Self { enabled: true, grpc_methods: Vec::new() }
+    }
+}

@@ -1,0 +1,143 @@
+//! Learns from the answers which backends to avoid. Performs no I/O, and is given the time.
+//!
+//! Workers only count each [answer](answers). One of them periodically *reviews* the counts, and gives each backend an
+//! *acceptance*: the share of picks for which it is a candidate. That stays full unless a backend differs from the others
+//! by more than chance explains, so equal backends are balanced as if nothing were learned, whatever the requests cost.
+
+mod answers;
+mod spillover;
+
+use std::time::Duration;
+
+use self::answers::Estimate;
+pub(super) use self::{answers::Answers, spillover::Spillover};
+use super::{method::LbAlgorithm, zone::PERMILLE};
+
+/// The number of answers per backend after which a tier has forgotten all but 1/e of what it knew. An avoided backend
+/// gives few answers, so the evidence against it fades, and it gets calls until that is renewed.
+const MEMORY_ANSWERS: f32 = 200.0;
+/// The same for a listener with little traffic.
+const MEMORY_TIME: Duration = Duration::from_secs(60);
+
+/// An avoided backend keeps this acceptance, so that its recovery is noticed.
+const MIN_ACCEPTANCE: f32 = 0.01;
+/// Congestion raises that up to this.
+const MAX_FLOOR: f32 = 0.9;
+/// A latency that stays high while a backend is avoided is taken to be the normal one at this pace.
+const UNLOADED_LATENCY_DOUBLING_TIME: Duration = Duration::from_secs(120);
+/// An acceptance grows by at most this factor per review, because a busy listener sends many calls before the next.
+const MAX_GROWTH: f32 = 2.0;
+
+/// A backend is suspect if its errors exceed the tier's rate by this many standard deviations.
+const SUSPICION_CONFIDENCE: f32 = 1.5;
+
+/// A latency differs if it is this many standard errors from the median backend's.
+const LATENCY_CONFIDENCE: f32 = 3.0;
+/// A backend may be slower than the median one by this many doublings, which is a factor of 1.4.
+const LATENCY_TOLERANCE: f32 = 0.5;
+/// Each further doubling of the latency halves the acceptance this many times.
+const LATENCY_STEEPNESS: f32 = 4.0;
+/// Each doubling of the deviation beyond its minimum doubles the acceptance that a slow backend keeps this many times.
+const DEVIATION_STEEPNESS: f32 = 2.5;
+/// The median backend is taken to be full if it has this many recent overloads.
+const MAX_USUAL_OVERLOADS: f32 = 0.25;
+/// A few answers can agree by chance, so latencies are assumed to deviate by at least this many doublings.
+const MIN_DEVIATION: f32 = 0.35;
+
+/// What the backends of one tier have answered recently.
+pub(super) struct Review<'a> {
+    backends: Vec<(&'a Answers, Estimate)>,
+    /// The standard deviation of one backend's latencies, in doublings.
+    deviation: f32,
+}
+
+impl<'a> Review<'a> {
+    /// Adds the answers since the previous review, which was `elapsed` ago, to each backend's estimate.
+    pub(super) fn new(backends: impl Iterator<Item = &'a Answers>, elapsed: Duration) -> Self {
+        let batches: Vec<_> = backends.map(|answers| (answers, answers.take_batch())).collect();
+        let count: f32 = batches.iter().map(|(_, batch)| batch.answers()).sum();
+        let age = count / (MEMORY_ANSWERS * batches.len() as f32) + elapsed.div_duration_f32(MEMORY_TIME);
+        // A latency that rises while a backend is avoided may be the effect of that.
+        let avoids_any = batches.iter().any(|(answers, _)| answers.acceptance() < PERMILLE);
+        let max_rise =
+            if avoids_any { elapsed.div_duration_f32(UNLOADED_LATENCY_DOUBLING_TIME) } else { f32::INFINITY };
+        let backends: Vec<_> = batches
+            .into_iter()
+            .map(|(answers, batch)| (answers, answers.update(batch, (-age).exp(), max_rise)))
+            .collect();
+        let review = Self { backends, deviation: 0.0 };
+        let variance =
+            review.sum(|estimate| estimate.squares) / review.sum(|estimate| estimate.degrees).max(1.0);
+        Self { deviation: variance.sqrt().max(MIN_DEVIATION), ..review }
+    }
+
+    /// Sets each backend's acceptance from its errors and its latency, as far as the algorithm weighs them.
+    pub(super) fn set_acceptances(&self, algorithm: LbAlgorithm) {
+        if !algorithm.compares_load() {
+            return self.backends.iter().for_each(|(answers, _)| answers.set_acceptance(PERMILLE));
+        }
+        let lowest_error_rate =
+            self.estimates().map(|estimate| estimate.error_rate_bounds().1).fold(1.0, f32::min);
+        let typical = self.median(|estimate| estimate.latency);
+        // Callers are better off with a slow backend than with the rejections of the others.
+        let has_room = self
+            .median(|estimate| estimate.overloads)
+            .is_some_and(|median| median.overloads < MAX_USUAL_OVERLOADS);
+        // The more the requests differ, the less a slow backend matters next to its capacity.
+        let min_by_latency =
+            (MIN_ACCEPTANCE * (DEVIATION_STEEPNESS * (self.deviation - MIN_DEVIATION)).exp2()).min(1.0);
+        let merit = |estimate: &Estimate| {
+            let error_rate = estimate.error_rate_bounds().0.max(lowest_error_rate);
+            let odds = |rate: f32| rate / (1.0 - rate).max(MIN_ACCEPTANCE);
+            let typical = typical.filter(|_| algorithm == LbAlgorithm::Adaptive && has_room);
+            let excess = typical
+                .map_or(0.0, |typical| self.excess_latency(estimate, typical.latency, typical.samples));
+            (odds(lowest_error_rate) / odds(error_rate)).powi(2)
+                * (-LATENCY_STEEPNESS * excess).exp2().max(min_by_latency)
+        };
+        let best = self.estimates().map(merit).fold(f32::MIN_POSITIVE, f32::max);
+        // If the others have become much slower, they may lack the capacity for what is avoided. Quick rejections are
+        // then better than a queue that grows without limit.
+        let congestion = typical
+            .map_or(0.0, |typical| self.excess_latency(typical, typical.unloaded_latency, typical.samples));
+        let floor = (MIN_ACCEPTANCE * (LATENCY_STEEPNESS * congestion).exp2()).min(MAX_FLOOR);
+        let mean_error_rate =
+            self.sum(|estimate| estimate.errors) / self.sum(|estimate| estimate.answers).max(1.0);
+        for (answers, estimate) in &self.backends {
+            let limit = MAX_GROWTH * answers.acceptance() as f32 / PERMILLE as f32;
+            let acceptance = (merit(estimate) / best).min(limit).max(floor);
+            answers.set_acceptance((acceptance * PERMILLE as f32).round() as usize);
+            answers.set_suspect(Self::fails_more(estimate, mean_error_rate));
+        }
+    }
+
+    /// Returns `true` if a backend probably fails more requests than the others, and therefore has fewer in flight.
+    /// That needs little proof, because it only takes away an advantage.
+    fn fails_more(estimate: &Estimate, mean_error_rate: f32) -> bool {
+        let expected = estimate.answers * mean_error_rate;
+        estimate.errors
+            > expected + SUSPICION_CONFIDENCE * (expected * (1.0 - mean_error_rate)).max(0.0).sqrt() + 1.0
+    }
+
+    /// Returns by how many doublings a backend certainly exceeds the tolerance above the mean `latency` of some `samples`.
+    fn excess_latency(&self, estimate: &Estimate, latency: f32, samples: f32) -> f32 {
+        let error = self.deviation * (estimate.samples.recip() + samples.recip()).sqrt();
+        (estimate.latency - latency - LATENCY_CONFIDENCE * error - LATENCY_TOLERANCE).max(0.0)
+    }
+
+    /// Returns the lower median of the backends whose latency is known. At least half of them are therefore never slow,
+    /// and callers cannot stampede onto the fastest.
+    fn median(&self, key: impl Fn(&Estimate) -> f32) -> Option<&Estimate> {
+        let mut known: Vec<_> = self.estimates().filter(|estimate| estimate.samples >= 0.5).collect();
+        let middle = known.len().checked_sub(1)? / 2;
+        Some(*known.select_nth_unstable_by(middle, |a, b| key(a).total_cmp(&key(b))).1)
+    }
+
+    fn sum(&self, value: impl Fn(&Estimate) -> f32) -> f32 {
+        self.estimates().map(value).sum()
+    }
+
+    fn estimates(&self) -> impl Iterator<Item = &Estimate> {
+        self.backends.iter().map(|(_, estimate)| estimate)
+    }
+}
