@@ -153,6 +153,7 @@ fn listener_changes(other: SocketAddr, keys: &Path) -> Vec<(&'static str, Value)
         ("balance", json!("RoundRobin")),
         ("balance", json!("Random")),
         ("hashHeader", json!("X-Tenant")),
+        ("hedging", json!({})),
         ("slowStart", json!("10s")),
         ("trafficDistribution", json!("None")),
         ("outlierDetection", json!({"consecutiveErrors": 1})),

@@ -40,9 +40,10 @@ fn stalled_http1_request_is_answered_by_the_other_pod() {
         );
     }
     retry("every call is counted once, as a success", || {
-        let stats = wait_for_edge(&client, "server", EdgeProtocol::Http, EdgeTransport::Tls).stats;
-        assert_eq!(stats.failures, 0);
-        (stats.requests == WARM_UP_REQUESTS as u64 + 2).then_some(())
+        let edges = service_edges(&client, "server");
+        assert!(edges.iter().all(|edge| edge.stats.failures == 0));
+        (edges.iter().map(|edge| edge.stats.requests).sum::<u64>() == WARM_UP_REQUESTS as u64 + 2)
+            .then_some(())
     });
 }
 

@@ -29,8 +29,8 @@ const HARMLESS: [(&str, &str); 15] = [
     ("", "awsCredentials drainTimeout files http identity kv policy tcp udp"),
     (
         "/http/0",
-        "accessLog address balance cache captured downAnswer forwardedHeaders hashHeader health http2 name onClientClose
-        outlierDetection port proxyProtocol retries sidekick sites slowStart targetPorts timeouts tracing
+        "accessLog address balance cache captured downAnswer forwardedHeaders hashHeader health hedging http2 name
+        onClientClose outlierDetection port proxyProtocol retries sidekick sites slowStart targetPorts timeouts tracing
         trafficDistribution",
     ),
     ("/http/0/authentication/external", "responseHeaders"),
@@ -41,7 +41,7 @@ const HARMLESS: [(&str, &str); 15] = [
     ("/http/0/sites/0", "awsSigv4 backends host name onlyByRoute protocol"),
     ("/http/0/tls", "certificates"),
     ("/kv/peers", "backends"),
-    ("/mesh", "services"),
+    ("/mesh", "hedging services"),
     (
         "/tcp/0",
         "accessLog address backends balance captured connectTries health keepAlive name onBackendDown outlierDetection port

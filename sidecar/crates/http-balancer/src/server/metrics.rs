@@ -3,10 +3,7 @@
 
 use std::{
     fmt, iter,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
 };
 
 use crds::metrics::MetricGroup;
@@ -69,11 +66,6 @@ const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// double the size of a scrape.
 const MAX_BACKENDS_WITH_BUCKETS: usize = 100;
 
-/// Leaves out the series of a backend that has never been late, so that they cost nothing without hedging.
-fn hedge_count(backend: &Backend<BackendCounters>, counter: &AtomicU64) -> Option<MetricValue> {
-    counter_value(counter).filter(|_| backend.metrics.hedges.load(Ordering::Relaxed) > 0)
-}
-
 static BACKEND_METRICS: [BackendMetric<BackendCounters>; 10] = [
     BackendMetric { metric: &descriptors::RETRIES, value: |backend| counter_value(&backend.metrics.retries) },
     BackendMetric {
@@ -84,13 +76,10 @@ static BACKEND_METRICS: [BackendMetric<BackendCounters>; 10] = [
         metric: &descriptors::RESUMED_RESPONSES,
         value: |backend| counter_value(&backend.metrics.resumed_responses),
     },
-    BackendMetric {
-        metric: &descriptors::HEDGES,
-        value: |backend| hedge_count(backend, &backend.metrics.hedges),
-    },
+    BackendMetric { metric: &descriptors::HEDGES, value: |backend| counter_value(&backend.metrics.hedges) },
     BackendMetric {
         metric: &descriptors::HEDGE_WINS,
-        value: |backend| hedge_count(backend, &backend.metrics.hedge_wins),
+        value: |backend| counter_value(&backend.metrics.hedge_wins),
     },
     BackendMetric {
         metric: &descriptors::BACKEND_ACCEPTANCE,
