@@ -135,18 +135,13 @@ impl FromStr for CapturedPort {
 
 /// A kernel rule that redirects traffic for a Service IP and port to the sidecar, written as
 /// `10.96.0.10:80=127.80.0.1:15480`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{from}{}={to}", transport_suffix(*transport))]
 pub struct RedirectRule {
     pub from: SocketAddr,
     /// The loopback address that traffic is redirected to. It has the same IP family as `from`.
     pub to: SocketAddr,
     pub transport: Transport,
-}
-
-impl fmt::Display for RedirectRule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}={}", self.from, transport_suffix(self.transport), self.to)
-    }
 }
 
 impl FromStr for RedirectRule {

@@ -12,6 +12,7 @@ pub mod json_pointer;
 pub mod listener;
 pub mod mesh;
 pub mod metrics;
+mod named_enum;
 pub mod names;
 pub mod policy;
 pub mod s3_clients;

@@ -1,7 +1,5 @@
 //! A protocol-independent view of listeners, shared by policies and configurations.
 
-use std::fmt;
-
 use crate::units::{Address, AddressPattern, ListenAddress, ValueError};
 
 /// A borrowed view of a listener of any protocol. `B` is the backend source type.
@@ -24,7 +22,8 @@ pub struct ListenerView<'a, B> {
 }
 
 /// The protocol of a listener.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{}", self.as_str())]
 pub enum ListenerKind {
     Http,
     Tcp,
@@ -39,12 +38,6 @@ impl ListenerKind {
             Self::Tcp => "tcp",
             Self::Udp => "udp",
         }
-    }
-}
-
-impl fmt::Display for ListenerKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

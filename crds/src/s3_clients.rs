@@ -3,8 +3,6 @@
 //! The webhook checks those in `env`. It cannot read the sources of `envFrom`, so it passes their variables to
 //! the sidecar under the name of an [`ImportedVariable`], and the sidecar checks them when it starts.
 
-use std::fmt;
-
 pub const KEY_VARIABLES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 /// The variables that select a file which may have keys, another role or settings such as acceleration.
 pub const PROFILE_VARIABLES: [&str; 4] =
@@ -78,7 +76,8 @@ fn is_exempt(no_proxy: &str, host: &str) -> bool {
 }
 
 /// A variable that a container may get from `envFrom`. It is displayed as its name in the sidecar.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{IMPORTED_PREFIX}{container}_{source}_{name}")]
 pub struct ImportedVariable<'a> {
     pub container: &'a str,
     /// The index in `envFrom`. The last source that has the variable takes precedence.
@@ -92,11 +91,5 @@ impl<'a> ImportedVariable<'a> {
         let (container, rest) = name_in_sidecar.strip_prefix(IMPORTED_PREFIX)?.split_once('_')?;
         let (source, name) = rest.split_once('_')?;
         Some(Self { container, source: source.parse().ok()?, name })
-    }
-}
-
-impl fmt::Display for ImportedVariable<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{IMPORTED_PREFIX}{}_{}_{}", self.container, self.source, self.name)
     }
 }

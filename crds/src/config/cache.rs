@@ -1,7 +1,5 @@
 //! The S3 cache of an HTTP listener: where responses are stored, and the files with the store's keys.
 
-use std::fmt;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +13,8 @@ use crate::{
 };
 
 /// Caches responses from a listener's backends on local disk, in a bucket, or both.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Cache {
     #[serde(flatten)]
@@ -33,6 +32,7 @@ pub struct Cache {
     /// Prefix for all object names, so that multiple caches can share a bucket or directory.
     #[serde(default = "default_name")]
     #[schemars(length(min = 1, max = 400))]
+    #[educe(Default = default_name())]
     pub name: String,
 
     /// File with the access key ID for the store. If this and secretKeyFile are unset, credentials come from
@@ -66,17 +66,7 @@ pub struct Cache {
 impl Cache {
     /// Creates a cache with default options. `seal_key_file` holds the key that encrypts cached objects.
     pub fn new(settings: CacheSettings, seal_key_file: String) -> Self {
-        Self {
-            settings,
-            group: None,
-            fill: None,
-            name: default_name(),
-            access_key_file: None,
-            secret_key_file: None,
-            seal_key_file,
-            ca_file: None,
-            inline_keys: None,
-        }
+        Self { settings, seal_key_file, ..Self::default() }
     }
 
     /// Returns `true` if the sidecar sends its reads to a group without being a member, because it has no disk.
@@ -135,7 +125,8 @@ impl HttpListener {
 }
 
 /// Cache store keys supplied directly rather than through files.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
+#[debug("InlineCacheKeys")]
 pub struct InlineCacheKeys {
     pub access_key: String,
     pub secret_key: String,
@@ -146,12 +137,6 @@ pub struct InlineCacheKeys {
 impl InlineCacheKeys {
     pub fn new(access_key: impl Into<String>, secret_key: impl Into<String>) -> Self {
         Self { access_key: access_key.into(), secret_key: secret_key.into(), seal_key: None }
-    }
-}
-
-impl fmt::Debug for InlineCacheKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("InlineCacheKeys").finish_non_exhaustive()
     }
 }
 

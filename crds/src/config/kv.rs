@@ -10,10 +10,12 @@ use crate::{
 };
 
 /// An in-memory key-value store that the application accesses over HTTP and that replicates to its peers.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KvStore {
     /// Address of the HTTP API. `127.0.0.1` serves only local clients. Use `unix:/path` for a Unix socket.
+    #[educe(Default = loopback())]
     pub address: ListenAddress,
 
     /// `maxSize` must be the same on all peers, so that each can hold all data. A store that is 80% full
@@ -24,6 +26,7 @@ pub struct KvStore {
     /// Replication group. Only stores in the same group share data. The operator sets it to
     /// `NAMESPACE/POLICY`.
     #[schemars(length(min = 1, max = 320))]
+    #[educe(Default = "default")]
     pub group: String,
 
     /// Secret key for the digests that peers compare, so that outsiders cannot predict them. Must be the same
@@ -152,19 +155,6 @@ impl KvStore {
     /// Returns the sources of peer addresses.
     pub fn peer_sources(&self) -> &[WeightedSource] {
         self.peers.as_ref().map_or(&[], |peers| &peers.backends)
-    }
-}
-
-impl Default for KvStore {
-    fn default() -> Self {
-        Self {
-            address: loopback(),
-            settings: KvSettings::default(),
-            group: "default".to_owned(),
-            digest_key: None,
-            peers: None,
-            snapshot_bucket: None,
-        }
     }
 }
 

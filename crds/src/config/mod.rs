@@ -21,37 +21,24 @@ mod server_check;
 mod tls;
 mod trace;
 
-pub use acme::{Acme, AcmeChallenge, ExternalAccount};
-pub use authentication::{
-    ApiKeys, ApiKeysFile, Authentication, ExternalAuth, Oidc, OidcClientFiles, PasswordsFile,
-};
-pub use aws::{AwsCredentials, AwsKeyFiles, AwsSigv4};
-pub use backend::{
-    AddressFamily, BackendSource, ServiceBackend, Transport, UnresolvedBackend, WeightedSource,
-};
-pub use cache::{Cache, CacheGroup, InlineCacheKeys};
-pub use captured::CapturedName;
-pub use files::{
-    FileItem, FileSource, Files, MAX_FILE_SIZE, MAX_FILES_START_TIMEOUT, Reload, ReloadAction, ReloadTarget,
-    TemplateValueFile, TemplateValueSource,
-};
+pub use acme::*;
+pub use authentication::*;
+pub use aws::*;
+pub use backend::*;
+pub use cache::*;
+pub use captured::*;
+pub use files::*;
 pub use form::{HttpListener, L4Site, ResolvedTypes, Site, TcpListener, TcpRoute, UdpListener};
-pub use identity::Identity;
-pub use jwt::{Jwks, JwksFile, Jwt};
-pub use kv::{KvBucket, KvCertificate, KvIdentity, KvPeers, KvStore, SnapshotDirectory};
-pub use mesh::{Mesh, MeshPort, MeshProtocol, MeshService};
-pub use oauth2_proxy::{
-    AllowedEmails, CodeChallengeMethod, GitlabProject, GoogleDefaultCredentials, LoginCookies, LoginHeaders,
-    LoginProvider, Oauth2Proxy, ProviderKind, RedisSessions, RequiredMembership, SameSite, SignInPage,
-    SkipRoute,
-};
+pub use identity::*;
+pub use jwt::*;
+pub use kv::*;
+pub use mesh::*;
+pub use oauth2_proxy::*;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-pub use server_check::{PasswordFile, PostgresCheck, RedisCheck, ServerCheck};
-pub use tls::{
-    BackendTls, ClientCaFile, KeyPairFiles, ListenerCertificate, ListenerTls, TcpBackendTls, TcpListenerTls,
-};
-pub use trace::{HeadersFile, TraceExport, Tracing};
+pub use server_check::*;
+pub use tls::*;
+pub use trace::*;
 
 /// Re-exports the settings types that configurations share with policies.
 pub use crate::settings::*;
@@ -61,7 +48,8 @@ use crate::{
 };
 
 /// The complete configuration of one sidecar.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase")]
 pub struct SidecarConfig {
     /// Set by the operator. Identifies the policy that this configuration was generated from.
@@ -71,6 +59,7 @@ pub struct SidecarConfig {
     /// Time allowed for in-flight requests to finish after SIGTERM, or after their listener or backend is
     /// removed.
     #[serde(default = "default_drain_timeout")]
+    #[educe(Default = default_drain_timeout())]
     pub drain_timeout: Duration,
 
     /// Set by the operator. Specifies how the sidecar obtains the certificate that identifies its
@@ -190,22 +179,5 @@ impl SidecarConfig {
     fn has_listeners_with_identity(&self) -> bool {
         self.http.iter().any(identity::http_needs_identity)
             || self.tcp.iter().any(identity::tcp_needs_identity)
-    }
-}
-
-impl Default for SidecarConfig {
-    fn default() -> Self {
-        Self {
-            policy: None,
-            drain_timeout: default_drain_timeout(),
-            identity: None,
-            http: Vec::new(),
-            tcp: Vec::new(),
-            udp: Vec::new(),
-            mesh: None,
-            kv: None,
-            files: None,
-            aws_credentials: None,
-        }
     }
 }

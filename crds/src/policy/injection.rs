@@ -1,6 +1,6 @@
 //! Settings for the injected container: mode, image, resources and log level.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{
@@ -33,7 +33,8 @@ pub(super) const MOUNT_PATH_PATTERN: &str = "^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%
 
 /// The injected container. Changing any field except `drainTimeout`, `imagePullPolicy`, `imagePullSecrets`,
 /// `rollout`, `onChange` and `onMissed` marks running pods as outdated without updating them.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Injection {
     /// Native injects a Kubernetes native sidecar in initContainers. Container injects a regular container.
@@ -84,6 +85,7 @@ pub struct Injection {
     pub run_as_user: Option<u32>,
 
     /// Time allowed for in-flight requests to finish when the pod is terminating.
+    #[educe(Default = crate::config::default_drain_timeout())]
     pub drain_timeout: Duration,
 
     /// Log level of the sidecar.
@@ -123,30 +125,6 @@ pub struct Injection {
         extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["mountPath"])
     )]
     pub volume_mounts: Vec<VolumeMount>,
-}
-
-impl Default for Injection {
-    fn default() -> Self {
-        Self {
-            mode: InjectionMode::Auto,
-            image: None,
-            image_pull_policy: None,
-            image_pull_secrets: Vec::new(),
-            rollout: None,
-            resources: Resources::default(),
-            startup_probe: None,
-            liveness_probe: None,
-            run_as_user: None,
-            drain_timeout: crate::config::default_drain_timeout(),
-            log_level: LogLevel::Info,
-            on_change: DriftAction::Ignore,
-            on_missed: DriftAction::Ignore,
-            watch_own_pod: false,
-            local_metrics: false,
-            proxy: None,
-            volume_mounts: Vec::new(),
-        }
-    }
 }
 
 /// When the kubelet pulls the sidecar image.
@@ -249,7 +227,10 @@ pub enum DriftAction {
 }
 
 /// Log level of the sidecar.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, derive_more::Display,
+)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
 pub enum LogLevel {
@@ -259,13 +240,6 @@ pub enum LogLevel {
     Info,
     Debug,
     Trace,
-}
-
-/// Formats the level with its serialized, lowercase name.
-impl fmt::Display for LogLevel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
 }
 
 impl FromStr for LogLevel {

@@ -1,7 +1,5 @@
 //! Key-value store settings of a policy. The operator adds the peers.
 
-use std::ops::Deref;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +10,7 @@ use crate::settings::{KvBucketSettings, KvSettings};
 pub(super) const DATA_NAME_PATTERN: &str = r"^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$";
 
 /// An in-memory key-value store in each sidecar, with an HTTP API for the application.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, derive_more::Deref)]
 #[serde(rename_all = "camelCase")]
 pub struct KvSpec {
     /// Name of the store, which all policies in the namespace that use this name share. Defaults to the
@@ -23,6 +21,7 @@ pub struct KvSpec {
     pub name: Option<String>,
 
     #[serde(flatten)]
+    #[deref]
     pub settings: KvSettings<SnapshotMount>,
 
     /// Keeps encrypted snapshots in an S3 bucket, so that the data outlives all pods.
@@ -44,14 +43,6 @@ pub struct KvBucketSpec {
     /// Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret: Option<SecretKeyReference>,
-}
-
-impl Deref for KvSpec {
-    type Target = KvSettings<SnapshotMount>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.settings
-    }
 }
 
 /// Where a pod persists its data across restarts.

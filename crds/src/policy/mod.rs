@@ -29,52 +29,34 @@ mod trace;
 
 use std::borrow::Cow;
 
-pub use authentication::{ApiKeysSecret, ApiKeysSource, AuthenticationSpec};
-pub use aws::{AwsCredentialsSpec, AwsKeysSecret, AwsSigv4Spec};
-pub use cache::{
-    ACCESS_KEY_FIELD, CacheGroupMembers, CacheGroupSpec, CacheSpec, ENCRYPTION_KEY_FIELD, SECRET_KEY_FIELD,
-};
-pub use captured::{CaptureMode, CapturedName, CapturedNames, CapturingListener};
-pub(crate) use cluster::HTTP_DEFAULT_FIELDS;
-pub use cluster::{ClusterSidecarPolicy, ClusterSidecarPolicySpec, HttpDefaults, PolicyDefaults};
-pub use files::{
-    ConfigMapOrSecretSource, FileSourceKind, FileSourceReference, FileSources, FileSpec, FilesSpec,
-    ReloadRequest,
-};
-pub use form::{
-    BackendReference, HttpBackends, HttpListenerSpec, L4SiteSpec, PolicyTypes, SiteSpec, TcpListenerSpec,
-    TcpRouteSpec, UdpListenerSpec,
-};
-pub use injection::{
-    DriftAction, ImagePullPolicy, ImagePullSecret, Injection, InjectionMode, LogLevel, ProbeTimings,
-    ResourceAmounts, Resources, VolumeMount,
-};
-pub use jwt::{JwksSecret, JwksSource, JwtSpec};
+pub use authentication::*;
+pub use aws::*;
+pub use cache::*;
+pub use captured::*;
+pub use cluster::*;
+pub use files::*;
+pub use form::*;
+pub use injection::*;
+pub use jwt::*;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::CustomResource;
-pub use kv::{KvBucketSpec, KvSpec, SnapshotMount};
-pub use login::{
-    CLIENT_ID_FIELD, CLIENT_SECRET_FIELD, COOKIE_SECRET_FIELD, ExternalAuthSpec, OidcClientSource, OidcSpec,
-    PasswordsSecret, PasswordsSource,
-};
-pub use mesh::MeshSpec;
-pub use proxy::{ForwardProxy, ProxyUrlSecret};
-pub use replacement::{ControllerReference, PodReplacement, ReplacementState};
-pub use rollout::{PromotionMode, Rollout, RolloutPhase, RolloutStatus};
+pub use kv::*;
+pub use login::*;
+pub use mesh::*;
+pub use proxy::*;
+pub use replacement::*;
+pub use rollout::*;
 pub use routes::{service_for_backend_ref as routed_service, service_for_mirror_ref};
-pub use s3::{S3CacheSpec, S3Spec};
+pub use s3::*;
 use schemars::JsonSchema;
-pub use secret::SecretReference;
+pub use secret::*;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
-pub use server_check::{HealthCheckPassword, PasswordSecret, ServerCheckSpec};
-pub use service::{ServicePort, ServiceReference};
-pub use status::{PodCounts, SidecarPolicyStatus, conditions};
-pub use tls::{
-    ClientCaSecret, ListenerTlsSpec, SecretKeyReference, ServerAccountsSpec, SiteTlsSpec,
-    TLS_CERTIFICATE_FIELD, TLS_KEY_FIELD, TcpBackendTlsSpec, TcpListenerTlsSpec,
-};
-pub use trace::{HeadersSecret, TraceHeaders, TracingSpec};
+pub use server_check::*;
+pub use service::*;
+pub use status::*;
+pub use tls::*;
+pub use trace::*;
 
 use crate::{
     config::Transport,

@@ -8,14 +8,17 @@ use super::injection::{IMAGE_PATTERN, MAX_IMAGE_LEN};
 use crate::units::{Duration, Percent};
 
 /// How a new image is rolled out to new pods. Running pods keep their image.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Rollout {
     /// Percentage of new pods that get the new image first. The rest get the previous image.
+    #[educe(Default = Percent::TEN)]
     pub canary: Percent,
 
     /// How long the first canary pod must run before all new pods get the image. A canary pod that has
     /// completed still counts. The rollout halts if a sidecar crashes or does not start within 5 minutes.
+    #[educe(Default = Duration::from_secs(600))]
     pub window: Duration,
 
     /// Automatic promotes the image to all new pods once `window` has elapsed. Manual waits until
@@ -26,17 +29,6 @@ pub struct Rollout {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = MAX_IMAGE_LEN), regex(pattern = IMAGE_PATTERN))]
     pub approved_image: Option<String>,
-}
-
-impl Default for Rollout {
-    fn default() -> Self {
-        Self {
-            canary: Percent::TEN,
-            window: Duration::from_secs(600),
-            proceed: PromotionMode::Automatic,
-            approved_image: None,
-        }
-    }
 }
 
 /// How a canary image is promoted to all new pods.

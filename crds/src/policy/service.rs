@@ -1,6 +1,6 @@
 //! Service references in a policy. The operator resolves them into [`config`](crate::config) types.
 
-use std::{borrow::Cow, fmt};
+use std::borrow::Cow;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ pub struct ServiceReference {
 }
 
 /// A Service port, by number or name.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display)]
 #[serde(untagged)]
 pub enum ServicePort {
     Number(u16),
@@ -37,6 +37,7 @@ pub enum ServicePort {
     /// The Service's only port.
     #[default]
     #[serde(skip)]
+    #[display("*")]
     Omitted,
 }
 
@@ -57,16 +58,6 @@ impl ServicePort {
             Self::Omitted => true,
             Self::Name(own) if own == name => true,
             _ => self.number() == Some(number),
-        }
-    }
-}
-
-impl fmt::Display for ServicePort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Number(number) => number.fmt(f),
-            Self::Name(name) => name.fmt(f),
-            Self::Omitted => f.write_str("*"),
         }
     }
 }

@@ -1,7 +1,5 @@
 //! The status that the controller reports for a policy.
 
-use std::ops::Add;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -100,7 +98,9 @@ pub struct SidecarPolicyStatus {
 }
 
 /// Counts of opted-in pods that have not terminated.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, derive_more::Add,
+)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodCounts {
     /// Pods that this policy applies to.
@@ -120,22 +120,6 @@ pub struct PodCounts {
     /// Matched pods that have no sidecar, because they were created before opting in or while injection was
     /// off. Restart them to get one.
     pub missed: u32,
-}
-
-/// Sums counts across namespaces.
-impl Add for PodCounts {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self {
-            matched: self.matched + other.matched,
-            current: self.current + other.current,
-            unknown: self.unknown + other.unknown,
-            behind: self.behind + other.behind,
-            outdated: self.outdated + other.outdated,
-            missed: self.missed + other.missed,
-        }
-    }
 }
 
 #[cfg(test)]

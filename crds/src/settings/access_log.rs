@@ -15,7 +15,8 @@ pub(crate) const MAX_REDACTED_PARAMS: u32 = 16;
 pub(crate) const MAX_LOGGED_STATUSES: u32 = 16;
 
 /// Logs one line to standard output per request, per health check, or both.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AccessLog {
     /// Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
@@ -41,6 +42,7 @@ pub struct AccessLog {
     /// Logs one in this many requests, chosen at random. Health checks, local replies, and requests with no
     /// response or a status of 500 or above are always logged.
     #[schemars(range(min = 1, max = 1_000_000))]
+    #[educe(Default = NonZeroU32::MIN)]
     pub sample_one_in: NonZeroU32,
 
     /// Additional query parameters to redact, matched case-insensitively. Signatures, credentials, tokens,
@@ -51,7 +53,8 @@ pub struct AccessLog {
 }
 
 /// Logs one line to standard output when a TCP connection or UDP session ends. Payloads are never logged.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ConnectionLog {
     /// Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
@@ -65,6 +68,7 @@ pub struct ConnectionLog {
     /// Logs one in this many connections or sessions, chosen at random. Abnormal terminations are always
     /// logged.
     #[schemars(range(min = 1, max = 1_000_000))]
+    #[educe(Default = NonZeroU32::MIN)]
     pub sample_one_in: NonZeroU32,
 }
 
@@ -94,24 +98,5 @@ impl AccessLogScope {
 
     pub fn includes_health_checks(self) -> bool {
         self != Self::Requests
-    }
-}
-
-impl Default for AccessLog {
-    fn default() -> Self {
-        Self {
-            format: AccessLogFormat::default(),
-            of: AccessLogScope::default(),
-            statuses: Vec::new(),
-            errors_only: false,
-            sample_one_in: NonZeroU32::MIN,
-            redact: Vec::new(),
-        }
-    }
-}
-
-impl Default for ConnectionLog {
-    fn default() -> Self {
-        Self { format: AccessLogFormat::default(), errors_only: false, sample_one_in: NonZeroU32::MIN }
     }
 }

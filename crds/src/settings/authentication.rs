@@ -12,7 +12,8 @@ pub(crate) const MAX_PUBLIC_REQUESTS: u32 = 32;
 
 /// Accepts clients that authenticate with any of these methods. Unauthenticated clients get 401, and
 /// unauthorized clients get 403.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.apiKeys) || has(self.jwt) || has(self.basic) || has(self.oidc) || has(self.external) || self.clientCertificates",
@@ -130,21 +131,6 @@ pub struct AllowRule {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_CLAIMS), extend("x-kubernetes-list-type" = "atomic"))]
     pub claims: Vec<ClaimRule>,
-}
-
-impl<K, P, J, O, E> Default for AuthenticationSettings<K, P, J, O, E> {
-    fn default() -> Self {
-        Self {
-            api_keys: None,
-            jwt: None,
-            basic: None,
-            oidc: None,
-            external: None,
-            client_certificates: false,
-            allow: Vec::new(),
-            public: Vec::new(),
-        }
-    }
 }
 
 impl<K, P, J, O, T> AuthenticationSettings<K, P, J, O, ExternalAuthSettings<T>> {

@@ -90,7 +90,8 @@ impl<K> AwsSigv4Settings<K> {
 }
 
 /// The role that the application assumes, and the STS endpoint that issues its credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "duration(self.duration) >= duration('15m') && duration(self.duration) <= duration('12h')",
@@ -125,13 +126,8 @@ pub struct AwsCredentialsSettings {
     /// passed.
     #[serde(default = "default_duration", skip_serializing_if = "is_default_duration")]
     #[schemars(!skip_serializing_if)]
+    #[educe(Default = default_duration())]
     pub duration: Duration,
-}
-
-impl Default for AwsCredentialsSettings {
-    fn default() -> Self {
-        Self { role_arn: None, region: None, sts: None, session_policy: None, duration: default_duration() }
-    }
 }
 
 fn default_service() -> String {

@@ -16,78 +16,79 @@ pub const MAX_REVALIDATE_AFTER: Duration = Duration::from_secs(3600);
 pub const MAX_IMMUTABLE_REVALIDATE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// Which responses are cached, and where.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
+#[serde(rename_all = "camelCase", default)]
 pub struct CacheSettings {
     /// The cache on local disk, whose files are not encrypted. It is always enabled unless `bucket` is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub local: Option<LocalCache>,
 
     /// Time for which a client that a backend has allowed to read an object gets hits without another request
     /// to a backend. Signatures are not verified during this time, so the listener must be on a loopback
     /// address or a Unix socket, or all sites must have `awsSigv4`. At most 1h, or 24h with `immutable`. If it is
     /// unset, a group's reader that signs as its pod uses the members' time. Defaults to `0s`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub revalidate_after: Option<Duration>,
 
     /// Limits `revalidateAfter` to the paths of objects that never change, such as `*.parquet` or `/models/*`. `*`
     /// also matches slashes. Required for `revalidateAfter` in a group.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = 64))]
     pub immutable: Vec<PathGlob>,
 
     /// URL of an S3-compatible store for a cache that pods share, such as `http://minio-cache.storage:9000`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<HttpUrl>,
 
     /// Name of an existing bucket in the store. Required with `endpoint`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BucketName>,
 
     /// Signing region for requests to the store.
-    #[serde(default = "default_region")]
     #[schemars(length(min = 1, max = 64))]
+    #[educe(Default = default_region())]
     pub region: String,
 
     /// Bucket addressing style. Path, which most services accept, puts the bucket in the path. VirtualHost
     /// uses `BUCKET.HOST`. Defaults to `Path`.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub addressing: AddressingStyle,
 
     /// Minimum size of a response in the bucket. Smaller responses would not be served faster from there.
-    #[serde(default = "default_min_size")]
+    #[educe(Default = ByteSize::mebibytes(1))]
     pub min_size: ByteSize,
 
     /// Maximum size of a response in the bucket. At most 4Gi.
-    #[serde(default = "default_max_size")]
+    #[educe(Default = ByteSize::gibibytes(4))]
     pub max_size: ByteSize,
 
     /// Maximum total size of responses in the bucket; for the disk, use `local.capacity`. The least recently
     /// read responses are evicted first. Defaults to `100Gi`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<ByteSize>,
 
     /// Memory for responses being written to the disk, and again for those being written to the bucket. A
     /// response is not cached if it is written too slowly.
-    #[serde(default = "default_fill_memory")]
+    #[educe(Default = ByteSize::mebibytes(32))]
     pub fill_memory: ByteSize,
 
     /// Time to wait for the store's first byte before falling back to a backend.
-    #[serde(default = "default_timeout")]
+    #[educe(Default = Duration::from_millis(250))]
     pub timeout: Duration,
 
     /// Path prefixes, `/PATH` or `HOST/PATH`, that all clients may read. Fresh responses (per Cache-Control
     /// or Expires) under these prefixes are served without revalidation. Stale responses are served while no
     /// backend is responding. A prefix without a host applies only to requests for an IP address or
     /// localhost.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_PUBLIC_PREFIXES))]
     pub public_prefixes: Vec<PathPrefix>,
 
     /// How to handle KMS-encrypted objects. Bypass does not cache them, because S3 may confirm a cached copy
     /// even for a client that cannot decrypt it. Allow caches them and serves them to any client that may
     /// read the object. Defaults to `Bypass`.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub kms_objects: KmsObjectPolicy,
 }
 
@@ -123,33 +124,14 @@ impl CacheSettings {
     }
 }
 
-impl Default for CacheSettings {
-    fn default() -> Self {
-        Self {
-            local: None,
-            revalidate_after: None,
-            immutable: Vec::new(),
-            endpoint: None,
-            bucket: None,
-            region: default_region(),
-            addressing: AddressingStyle::default(),
-            min_size: default_min_size(),
-            max_size: default_max_size(),
-            capacity: None,
-            fill_memory: default_fill_memory(),
-            timeout: default_timeout(),
-            public_prefixes: Vec::new(),
-            kms_objects: KmsObjectPolicy::default(),
-        }
-    }
-}
-
 /// The disk tier of a cache.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LocalCache {
     /// Maximum disk space, at least 1Mi. Responses larger than half of it are not stored. 0 disables the disk
     /// tier.
+    #[educe(Default = ByteSize::gibibytes(1))]
     pub capacity: ByteSize,
 
     /// Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and an
@@ -157,12 +139,6 @@ pub struct LocalCache {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub directory: Option<String>,
-}
-
-impl Default for LocalCache {
-    fn default() -> Self {
-        Self { capacity: ByteSize::gibibytes(1), directory: None }
-    }
 }
 
 // `K` is the source of the credentials.
@@ -206,20 +182,4 @@ pub enum KmsObjectPolicy {
 
 pub(super) fn default_region() -> String {
     "us-east-1".to_owned()
-}
-
-fn default_min_size() -> ByteSize {
-    ByteSize::mebibytes(1)
-}
-
-fn default_max_size() -> ByteSize {
-    ByteSize::gibibytes(4)
-}
-
-fn default_fill_memory() -> ByteSize {
-    ByteSize::mebibytes(32)
-}
-
-fn default_timeout() -> Duration {
-    Duration::from_millis(250)
 }

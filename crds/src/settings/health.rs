@@ -8,7 +8,8 @@ use super::{CheckSchedule, HOST_PATTERN, is_default};
 use crate::{schema, units::StatusRange};
 
 /// Active health check for each backend. The first check runs immediately and sets the initial state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = [schema::nonzero_interval_and_timeout_rule(), json!({
     "rule": "has(self.path) ? !has(self.grpc) : !has(self.lastSitePath) && (has(self.grpc) || !has(self.host))",
@@ -19,6 +20,7 @@ pub struct HealthCheck {
     /// Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
     /// requests (see outlierDetection). Defaults to `true`.
     #[serde(skip_serializing_if = "is_true")]
+    #[educe(Default = true)]
     pub enabled: bool,
 
     /// Path for an HTTP GET, which must return one of `expectedStatuses`. If unset, the check only opens a
@@ -58,6 +60,7 @@ pub struct HealthCheck {
 
     /// Status codes that count as healthy, each a code or a range such as `200-299`.
     #[schemars(length(min = 1, max = 16), extend("x-kubernetes-list-type" = "atomic", "x-kubernetes-validations" = [schema::ascending_status_ranges_rule()]))]
+    #[educe(Default = vec![StatusRange::single(200)])]
     pub expected_statuses: Vec<StatusRange>,
 
     #[serde(flatten)]
@@ -65,6 +68,7 @@ pub struct HealthCheck {
 
     /// Number of consecutive failed checks that mark a backend down.
     #[schemars(range(min = 1, max = 100))]
+    #[educe(Default = 3)]
     pub unhealthy_threshold: u32,
 
     /// Skips periodic checks while a backend is healthy, and checks it only after a failed request. Backends
@@ -73,6 +77,7 @@ pub struct HealthCheck {
 
     /// Panic mode: if no site has a healthy backend, uses backends of the last site that fail checks but
     /// accept connections. This prevents an outage when load makes all checks fail.
+    #[educe(Default = true)]
     pub panic: bool,
 }
 
@@ -97,24 +102,4 @@ pub enum InitialHealth {
     #[default]
     Up,
     Down,
-}
-
-impl Default for HealthCheck {
-    fn default() -> Self {
-        Self {
-            enabled: true,
-            path: None,
-            last_site_path: None,
-            grpc: None,
-            host: None,
-            host_by_name: false,
-            follow_redirects: false,
-            initial: InitialHealth::default(),
-            expected_statuses: vec![StatusRange::single(200)],
-            schedule: CheckSchedule::default(),
-            unhealthy_threshold: 3,
-            optimistic: false,
-            panic: true,
-        }
-    }
 }

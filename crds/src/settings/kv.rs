@@ -17,7 +17,8 @@ pub const MIN_KV_SIZE: u64 = 4 << 20;
 pub const MAX_KV_SIZE: u64 = 64 << 30;
 
 /// An in-memory key-value store in each sidecar, with an HTTP API for the application.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!(self.port in [15470, 15471])",
@@ -35,11 +36,13 @@ pub const MAX_KV_SIZE: u64 = 64 << 30;
 pub struct KvSettings<D> {
     /// Port of the store's HTTP API.
     #[schemars(range(min = 1, max = 65535))]
+    #[educe(Default = DEFAULT_KV_PORT)]
     pub port: u16,
 
     /// Size of the store, of which keys and values can use 80%. Writes beyond that get 507; the rest is
     /// reserved for concurrent writes on peers. In a policy, the sidecar's memory limit must be at least 32Mi
     /// higher than this size; if you set no limit, the operator allows 64Mi of headroom.
+    #[educe(Default = default_kv_size())]
     pub max_size: ByteSize,
 
     /// Writes snapshots, so that data survives even if all sidecars stop.
@@ -52,14 +55,17 @@ pub struct KvSettings<D> {
 }
 
 /// The store's port for Redis clients.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KvRedisSettings {
     /// Port for Redis clients.
     #[schemars(range(min = 1, max = 65535))]
+    #[educe(Default = 6379)]
     pub port: u16,
 
     /// Acknowledges a write once the reachable peers have it, or after a second.
+    #[educe(Default = true)]
     pub wait_for_peers: bool,
 
     /// Databases, from 0 to 15, whose oldest keys are evicted when the store is full. In database 0, only keys
@@ -67,12 +73,6 @@ pub struct KvRedisSettings {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16), inner(range(max = 15)), extend("x-kubernetes-list-type" = "atomic"))]
     pub cache_databases: Vec<u8>,
-}
-
-impl Default for KvRedisSettings {
-    fn default() -> Self {
-        Self { port: 6379, wait_for_peers: true, cache_databases: Vec::new() }
-    }
 }
 
 /// Periodic snapshots of the key-value store.
@@ -146,12 +146,6 @@ impl<D> KvSettings<D> {
                 KvSnapshotSettings { location: convert(directory), interval: *interval }
             }),
         }
-    }
-}
-
-impl<D> Default for KvSettings<D> {
-    fn default() -> Self {
-        Self { port: DEFAULT_KV_PORT, max_size: default_kv_size(), snapshot: None, redis: None }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The mesh's access rules, which policies and configurations share.
 
-use std::{borrow::Cow, fmt, net::IpAddr};
+use std::{borrow::Cow, net::IpAddr};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,7 @@ pub struct MeshAllowRule {
 }
 
 /// A container port, by number or name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(untagged)]
 pub enum MeshRulePort {
     Number(u16),
@@ -322,15 +322,6 @@ fn limit_path_cost(path: &mut Schema) {
     if let Some(validation) = path.pointer_mut("/x-kubernetes-validations/0") {
         validation["rule"] = "(has(self.type) && self.type == 'RegularExpression') || !has(self.value) || self.value.startsWith('/')".into();
         validation["message"] = "value must be a path that begins with /".into();
-    }
-}
-
-impl fmt::Display for MeshRulePort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Number(number) => number.fmt(f),
-            Self::Name(name) => name.fmt(f),
-        }
     }
 }
 

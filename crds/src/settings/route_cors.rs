@@ -13,7 +13,8 @@ pub const CORS_ORIGIN_PATTERN: &str =
     r"^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$";
 
 /// Answers CORS preflight requests, and replaces the CORS headers of other responses.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Cors {
     /// Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
@@ -59,6 +60,7 @@ pub struct Cors {
     /// Seconds for which a browser may cache the result of a preflight request. Defaults to `5`.
     #[serde(skip_serializing_if = "is_default_max_age")]
     #[schemars(range(min = 1))]
+    #[educe(Default = DEFAULT_MAX_AGE_SECS)]
     pub max_age: u32,
 }
 
@@ -69,19 +71,6 @@ pub struct CorsOrigin {
     /// The host in lowercase.
     host: String,
     port: u32,
-}
-
-impl Default for Cors {
-    fn default() -> Self {
-        Self {
-            allow_origins: Vec::new(),
-            allow_credentials: false,
-            allow_methods: Vec::new(),
-            allow_headers: Vec::new(),
-            expose_headers: Vec::new(),
-            max_age: DEFAULT_MAX_AGE_SECS,
-        }
-    }
 }
 
 impl CorsOrigin {

@@ -140,7 +140,8 @@ pub struct HeaderValue {
 }
 
 /// Redirects to the request's URL with these parts replaced.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RequestRedirect {
     /// Scheme to redirect to. Defaults to the request's scheme.
@@ -163,6 +164,7 @@ pub struct RequestRedirect {
     /// Status code of the redirect. Defaults to `302`.
     #[serde(skip_serializing_if = "is_default_redirect_status")]
     #[schemars(extend("enum" = [301, 302, 303, 307, 308]))]
+    #[educe(Default = DEFAULT_REDIRECT_STATUS)]
     pub status_code: u16,
 }
 
@@ -281,12 +283,6 @@ pub struct PathModifier {
 pub enum PathModifierType {
     ReplaceFullPath,
     ReplacePrefixMatch,
-}
-
-impl Default for RequestRedirect {
-    fn default() -> Self {
-        Self { scheme: None, hostname: None, path: None, port: None, status_code: DEFAULT_REDIRECT_STATUS }
-    }
 }
 
 impl RequestMirror {

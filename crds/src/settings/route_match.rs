@@ -45,7 +45,8 @@ pub struct RouteMatch {
 }
 
 /// Matches the request path.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "(has(self.type) && self.type == 'RegularExpression') || !has(self.value) || (self.value.startsWith('/') && !self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))",
@@ -60,11 +61,13 @@ pub struct PathMatch {
     /// How to compare the path. PathPrefix matches whole segments, so `/v2` matches `/v2/a` but not `/v2a`.
     /// Exact matches only this path. RegularExpression must match the entire path. Defaults to `PathPrefix`.
     #[serde(rename = "type", skip_serializing_if = "is_default")]
+    #[educe(Default = PathMatchType::PathPrefix)]
     pub kind: PathMatchType,
 
     /// Path or regular expression to match. Defaults to `/`.
     #[serde(skip_serializing_if = "is_root")]
     #[schemars(length(min = 1, max = 512))]
+    #[educe(Default = "/")]
     pub value: String,
 }
 
@@ -135,12 +138,6 @@ impl RouteMatch {
         };
         self.path =
             PathMatch { kind: PathMatchType::RegularExpression, value: format!("{service}/(?:{method})") };
-    }
-}
-
-impl Default for PathMatch {
-    fn default() -> Self {
-        Self { kind: PathMatchType::PathPrefix, value: "/".to_owned() }
     }
 }
 

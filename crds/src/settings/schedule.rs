@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::units::Duration;
 
 /// The schedule of health checks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CheckSchedule {
     /// Port to send checks to. Defaults to the backend's port.
@@ -15,28 +16,20 @@ pub struct CheckSchedule {
     pub port: Option<u16>,
 
     /// Interval between checks of a backend.
+    #[educe(Default = Duration::from_secs(5))]
     pub interval: Duration,
 
     /// Random jitter as a percentage of the interval, to spread out checks from many sidecars.
     #[schemars(range(max = 100))]
+    #[educe(Default = 10)]
     pub jitter_percent: u32,
 
     /// Timeout for each check.
+    #[educe(Default = Duration::from_secs(2))]
     pub timeout: Duration,
 
     /// Number of consecutive successful checks that mark a backend up.
     #[schemars(range(min = 1, max = 100))]
+    #[educe(Default = 1)]
     pub healthy_threshold: u32,
-}
-
-impl Default for CheckSchedule {
-    fn default() -> Self {
-        Self {
-            port: None,
-            interval: Duration::from_secs(5),
-            jitter_percent: 10,
-            timeout: Duration::from_secs(2),
-            healthy_threshold: 1,
-        }
-    }
 }

@@ -13,7 +13,8 @@ use crate::{
 /// Active health checks for the backends of a TCP or UDP listener. Set at most one check type; with none, the
 /// check only opens a TCP connection. Checks use TLS if backend connections do. A backend's state is unknown
 /// until its first check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = [schema::nonzero_interval_and_timeout_rule(), check_types::rule_allowing_one_health_check_type(), json!({
     "rule": "!has(self.tls) || !has(self.udp)",
@@ -57,6 +58,7 @@ pub struct ServerCheckSettings<P, T> {
 
     /// Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
     /// connects (see outlierDetection).
+    #[educe(Default = true)]
     pub enabled: bool,
 
     #[serde(flatten)]
@@ -65,10 +67,12 @@ pub struct ServerCheckSettings<P, T> {
     /// Number of consecutive failed checks that mark a backend down. With 1, detection takes at most
     /// `interval` plus `timeout`.
     #[schemars(range(min = 1, max = 100))]
+    #[educe(Default = 1)]
     pub unhealthy_threshold: u32,
 
     /// Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. This
     /// prevents an outage when load makes all checks fail. Backends in the wrong role are never used.
+    #[educe(Default = true)]
     pub panic: bool,
 }
 
@@ -93,12 +97,14 @@ pub struct HttpCheck {
 
 /// A PostgreSQL startup handshake. The check logs in only if a password or role is set. A server that asks
 /// for a password or is at its connection limit counts as up. One that is starting or shutting down does not.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase")]
 pub struct PostgresCheckSettings<P> {
     /// User to log in as. The user requires only the CONNECT privilege.
     #[serde(default = "default_user")]
     #[schemars(length(min = 1, max = 128), regex(pattern = PRINTABLE_PATTERN))]
+    #[educe(Default = default_user())]
     pub user: String,
 
     /// Database to connect to. Defaults to the user name.
@@ -125,12 +131,14 @@ pub enum PostgresRole {
 
 /// A MySQL login without a password. A server that rejects the login still counts as up. A server at its
 /// connection limit is also up, but new connections prefer other servers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MysqlCheck {
     /// User to log in as. Create this user with no password and no privileges, or the server will log every
     /// check.
     #[schemars(length(min = 1, max = 32), regex(pattern = PRINTABLE_PATTERN))]
+    #[educe(Default = default_user())]
     pub user: String,
 }
 
@@ -258,35 +266,6 @@ impl UdpCheck {
     pub fn expected_reply(&self) -> &[u8] {
         let bytes = || self.expect_hex.as_ref().map(HexBytes::as_bytes);
         self.expect.as_deref().map(str::as_bytes).or_else(bytes).unwrap_or_default()
-    }
-}
-
-impl<P, T> Default for ServerCheckSettings<P, T> {
-    fn default() -> Self {
-        Self {
-            http: None,
-            postgres: None,
-            mysql: None,
-            redis: None,
-            udp: None,
-            tls: None,
-            enabled: true,
-            schedule: CheckSchedule::default(),
-            unhealthy_threshold: 1,
-            panic: true,
-        }
-    }
-}
-
-impl<P: Default> Default for PostgresCheckSettings<P> {
-    fn default() -> Self {
-        Self { user: default_user(), database: None, password: P::default(), role: None }
-    }
-}
-
-impl Default for MysqlCheck {
-    fn default() -> Self {
-        Self { user: default_user() }
     }
 }
 

@@ -154,7 +154,8 @@ pub struct TcpRoute<F: SettingsTypes> {
 }
 
 /// Load balancing, limit and logging settings of a TCP listener.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TcpSettings {
     /// Application protocol to inspect. If unset, traffic is not inspected. With Postgres, cancel requests
@@ -206,6 +207,7 @@ pub struct TcpSettings {
     /// unroutable do not count. With several sites, the limit applies only to the last healthy one.
     #[serde(skip_serializing_if = "is_default_tries")]
     #[schemars(!skip_serializing_if, range(min = 1, max = 100))]
+    #[educe(Default = DEFAULT_CONNECT_TRIES)]
     pub connect_tries: NonZeroU32,
 
     /// How to handle open connections to a backend that is marked down. Keep leaves them open. Close closes
@@ -286,26 +288,6 @@ impl<F: SettingsTypes> TcpListener<F> {
     }
 }
 
-impl Default for TcpSettings {
-    fn default() -> Self {
-        Self {
-            protocol: None,
-            balance: L4BalanceAlgorithm::default(),
-            slow_start: None,
-            traffic_distribution: TrafficDistribution::default(),
-            outlier_detection: OutlierDetection::default(),
-            backend_limits: TcpBackendLimits::default(),
-            timeouts: TcpTimeouts::default(),
-            keep_alive: TcpKeepAlive::default(),
-            connect_tries: DEFAULT_CONNECT_TRIES,
-            on_backend_down: OnBackendDown::default(),
-            rebalance: None,
-            proxy_protocol: ProxyProtocol::default(),
-            access_log: None,
-        }
-    }
-}
-
 fn is_default_tries(tries: &NonZeroU32) -> bool {
     *tries == DEFAULT_CONNECT_TRIES
 }
@@ -322,7 +304,8 @@ pub enum OnBackendDown {
 /// When a backend joins or recovers, closes excess connections to other backends, longest idle first. Clients
 /// such as connection pools then reconnect. Only enough connections are closed to give the new backend its
 /// fair share.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "self.quiet.matches('[1-9]')",
@@ -332,11 +315,13 @@ pub enum OnBackendDown {
 pub struct Rebalance {
     /// Maximum connections that each sidecar closes per second.
     #[schemars(range(min = 1, max = 1_000))]
+    #[educe(Default = NonZeroU32::MIN)]
     pub connections_per_second: NonZeroU32,
 
     /// Minimum idle time before rebalancing closes a connection. To avoid interrupting a query, the last data
     /// must have come from the backend. Closing rolls back an open transaction, so set this above the longest
     /// pause within a transaction.
+    #[educe(Default = Duration::from_secs(5))]
     pub quiet: Duration,
 }
 
@@ -360,10 +345,4 @@ pub struct ProxyProtocol {
 pub enum ProxyProtocolVersion {
     V1,
     V2,
-}
-
-impl Default for Rebalance {
-    fn default() -> Self {
-        Self { connections_per_second: NonZeroU32::MIN, quiet: Duration::from_secs(5) }
-    }
 }

@@ -9,7 +9,8 @@ use serde_json::json;
 use crate::units::Duration;
 
 /// Concurrency limits per backend, for this sidecar. Clients are queued if all backends are at their limit.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "self.queueTimeout.matches('[1-9]')",
@@ -24,14 +25,17 @@ pub struct TcpBackendLimits {
 
     /// Maximum queued clients. Further clients are disconnected immediately.
     #[schemars(range(max = 65_536))]
+    #[educe(Default = 1024)]
     pub max_queued: u32,
 
     /// Time in the queue after which a client is disconnected.
+    #[educe(Default = Duration::from_secs(5))]
     pub queue_timeout: Duration,
 }
 
 /// Connection timeouts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "self.connect.matches('[1-9]') && (!has(self.user) || self.user.matches('[1-9]'))",
@@ -40,10 +44,12 @@ pub struct TcpBackendLimits {
 })]))]
 pub struct TcpTimeouts {
     /// Timeout for connecting to a backend, including TLS. Another backend is then tried.
+    #[educe(Default = Duration::from_secs(5))]
     pub connect: Duration,
 
     /// Closes a connection with no traffic in either direction for this long. Pooled connections can be idle
     /// for a long time. `0s` disables the timeout.
+    #[educe(Default = Duration::from_secs(3600))]
     pub idle: Duration,
 
     /// Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long
@@ -78,17 +84,5 @@ impl Default for TcpKeepAlive {
     fn default() -> Self {
         const DEFAULT_PROBES: NonZeroU32 = NonZeroU32::new(3).unwrap();
         Self { after: Duration::from_secs(30), interval: Duration::from_secs(5), probes: DEFAULT_PROBES }
-    }
-}
-
-impl Default for TcpBackendLimits {
-    fn default() -> Self {
-        Self { max_connections: None, max_queued: 1024, queue_timeout: Duration::from_secs(5) }
-    }
-}
-
-impl Default for TcpTimeouts {
-    fn default() -> Self {
-        Self { connect: Duration::from_secs(5), idle: Duration::from_secs(3600), user: None }
     }
 }

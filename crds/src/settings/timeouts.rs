@@ -7,7 +7,8 @@ use serde_json::json;
 use crate::units::Duration;
 
 /// Request timeouts of a listener. Only `total` can expire while a body is still being transferred.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "[self.connect, self.firstByte, self.idle].all(limit, limit.matches('[1-9]')) && (!has(self.total) || self.total.matches('[1-9]'))",
@@ -16,16 +17,19 @@ use crate::units::Duration;
 })]))]
 pub struct HttpTimeouts {
     /// Timeout for connecting to a backend, including TLS. Another backend is then tried.
+    #[educe(Default = Duration::from_secs(2))]
     pub connect: Duration,
 
     /// Time to wait for the response to a GET or HEAD before it may be retried on another backend. With the
     /// default of 5s, it is retried only if the backend fails a probe, so that slow queries do not run
     /// twice. See `retries.slow`.
+    #[educe(Default = Duration::from_secs(5))]
     pub first_byte: Duration,
 
     /// Fails a request that makes no progress in either direction for this long. Also closes idle client
     /// connections. Keep it generous for object stores, which can be silent for minutes while copying or
     /// assembling an object.
+    #[educe(Default = Duration::from_secs(300))]
     pub idle: Duration,
 
     /// Timeout for the entire request, including retries and bodies. Defaults to no timeout.
@@ -34,17 +38,6 @@ pub struct HttpTimeouts {
 
     /// How long an idle backend connection is kept open. Must be below the backend's own idle timeout, which
     /// is 5s for some servers. `0s` disables connection reuse.
+    #[educe(Default = Duration::from_secs(3))]
     pub keep_alive: Duration,
-}
-
-impl Default for HttpTimeouts {
-    fn default() -> Self {
-        Self {
-            connect: Duration::from_secs(2),
-            first_byte: Duration::from_secs(5),
-            idle: Duration::from_secs(300),
-            total: None,
-            keep_alive: Duration::from_secs(3),
-        }
-    }
 }

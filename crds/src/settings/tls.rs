@@ -9,7 +9,8 @@ use crate::units::{AccountPattern, DnsName};
 pub(crate) const MAX_SELF_SIGNED_HOSTS: u32 = 16;
 
 /// Listener TLS settings common to policies and configurations. `C` is the source of the client CAs.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ListenerTlsSettings<C> {
     /// Uses a self-signed certificate that each sidecar generates at startup.
@@ -27,6 +28,7 @@ pub struct ListenerTlsSettings<C> {
 
     /// Minimum TLS version. Defaults to `TLSv1.2`.
     #[serde(default = "TlsVersion::oldest", skip_serializing_if = "TlsVersion::is_oldest")]
+    #[educe(Default = TlsVersion::V12)]
     pub min_version: TlsVersion,
 }
 
@@ -44,7 +46,8 @@ pub struct ClientCa<C> {
 }
 
 /// Certificate verification and TLS versions for upstream connections.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BackendTlsSettings {
     /// Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
@@ -57,10 +60,12 @@ pub struct BackendTlsSettings {
 
     /// Minimum TLS version. Defaults to `TLSv1.2`.
     #[serde(skip_serializing_if = "TlsVersion::is_oldest")]
+    #[educe(Default = TlsVersion::V12)]
     pub min_version: TlsVersion,
 
     /// Maximum TLS version. Defaults to `TLSv1.3`.
     #[serde(skip_serializing_if = "TlsVersion::is_newest")]
+    #[educe(Default = TlsVersion::V13)]
     pub max_version: TlsVersion,
 }
 
@@ -173,23 +178,6 @@ impl<C> ListenerTlsSettings<C> {
             identity: self.identity.clone(),
             client_ca: client_ca.map(|ca| ClientCa { source: source(&ca.source), mode: ca.mode }),
             min_version: self.min_version,
-        }
-    }
-}
-
-impl<C> Default for ListenerTlsSettings<C> {
-    fn default() -> Self {
-        Self { self_signed: None, identity: None, client_ca: None, min_version: TlsVersion::V12 }
-    }
-}
-
-impl Default for BackendTlsSettings {
-    fn default() -> Self {
-        Self {
-            server_name: None,
-            insecure_skip_verify: false,
-            min_version: TlsVersion::V12,
-            max_version: TlsVersion::V13,
         }
     }
 }

@@ -11,12 +11,14 @@ use crate::{schema, units::HttpUrl};
 /// W3C Trace Context propagation. A valid `traceparent` and its `tracestate` are forwarded unchanged;
 /// otherwise a `traceparent` is generated. If `export` is set, the sidecar adds its own span to each sampled
 /// trace, as the parent of the backend's span.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TracingSettings<E> {
     /// Samples one in this many new traces, chosen at random. A trace that a client started keeps the
     /// client's sampling decision.
     #[schemars(range(min = 1, max = 1_000_000))]
+    #[educe(Default = NonZeroU32::MIN)]
     pub sample_one_in: NonZeroU32,
 
     /// Sends a span for each sampled request to an OpenTelemetry collector.
@@ -49,12 +51,6 @@ pub struct TraceExportSettings<H, T> {
     #[serde(default = "default_service_name")]
     #[schemars(length(min = 1, max = 255))]
     pub service_name: String,
-}
-
-impl<E> Default for TracingSettings<E> {
-    fn default() -> Self {
-        Self { sample_one_in: NonZeroU32::MIN, export: None }
-    }
 }
 
 fn default_service_name() -> String {

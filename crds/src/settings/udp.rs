@@ -81,7 +81,8 @@ pub struct UdpListener<F: SettingsTypes> {
 }
 
 /// Load balancing, limit and logging settings of a UDP listener.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct UdpSettings {
     /// Load balancing algorithm for client sessions. LeastConnections treats each session as a connection.
@@ -102,11 +103,13 @@ pub struct UdpSettings {
         "message": "sessionTimeout must be longer than zero",
         "refusedIf": "it is zero",
     })]))]
+    #[educe(Default = DEFAULT_SESSION_TIMEOUT)]
     pub session_timeout: Duration,
 
     /// Maximum concurrent sessions. At the limit, each new session evicts the longest-idle one.
     #[serde(skip_serializing_if = "is_default_sessions")]
     #[schemars(!skip_serializing_if, range(min = 1, max = MAX_SESSIONS))]
+    #[educe(Default = DEFAULT_MAX_SESSIONS)]
     pub max_sessions: NonZeroU32,
 
     /// Logs one line to standard output when a session ends. Disabled by default.
@@ -149,18 +152,6 @@ impl<F: SettingsTypes> UdpListener<F> {
             is_captured: self.names.is_captured(),
             backends: L4Site::backend_sets(&self.sites, &self.backends).collect(),
             site_count: self.sites.len(),
-        }
-    }
-}
-
-impl Default for UdpSettings {
-    fn default() -> Self {
-        Self {
-            balance: L4BalanceAlgorithm::default(),
-            traffic_distribution: TrafficDistribution::default(),
-            session_timeout: DEFAULT_SESSION_TIMEOUT,
-            max_sessions: DEFAULT_MAX_SESSIONS,
-            access_log: None,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Patterns that match the ServiceAccount of an identity.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use super::ValueError;
 use crate::schema;
@@ -15,7 +15,8 @@ pub(super) const MAX_ACCOUNT_PATTERN_LEN: u32 = 317;
 const WILDCARD: &str = "*";
 
 /// A ServiceAccount such as `shop/web`, or `shop/*` for a whole namespace.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, derive_more::Display)]
+#[display("{namespace}/{name}")]
 pub struct AccountPattern {
     namespace: String,
     name: String,
@@ -57,12 +58,6 @@ impl FromStr for AccountPattern {
                 "use NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace",
             )),
         }
-    }
-}
-
-impl fmt::Display for AccountPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.name)
     }
 }
 

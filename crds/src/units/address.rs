@@ -1,7 +1,6 @@
 //! Socket addresses: `ip:port`, or `unix:/path` for a Unix socket.
 
 use std::{
-    fmt,
     net::{IpAddr, SocketAddr},
     path::Path,
     str::FromStr,
@@ -16,10 +15,12 @@ pub(crate) const MAX_SOCKET_PATH_LEN: usize = 107;
 pub(super) const UNIX_PREFIX: &str = "unix:";
 
 /// The address of a backend. Cheap to clone.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::From)]
 pub enum Address {
+    #[from]
     Ip(SocketAddr),
     /// An absolute path of at most [`MAX_SOCKET_PATH_LEN`] bytes.
+    #[display("{UNIX_PREFIX}{}", _0.display())]
     Unix(Arc<Path>),
 }
 
@@ -62,12 +63,6 @@ impl Address {
         let listener = listener.and_then(Self::ip)?;
         let overlaps = ip == listener.ip() || listener.ip().is_unspecified() && ip.is_loopback();
         (address.port() == listener.port() && overlaps).then(loop_error)
-    }
-}
-
-impl From<SocketAddr> for Address {
-    fn from(address: SocketAddr) -> Self {
-        Self::Ip(address)
     }
 }
 
@@ -129,15 +124,6 @@ pub(super) fn parse_socket_path(path: &str) -> Result<Arc<Path>, ValueError> {
         ));
     }
     Ok(Path::new(path).into())
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ip(address) => address.fmt(f),
-            Self::Unix(path) => write!(f, "{UNIX_PREFIX}{}", path.display()),
-        }
-    }
 }
 
 text_unit!(Address);

@@ -1,7 +1,7 @@
 //! Address patterns with ranges: `10.9.0.{1...4}:9000` expands to four addresses, and
 //! `unix:/run/{1...2}.sock` to two.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use schemars::json_schema;
 
@@ -17,7 +17,8 @@ pub(crate) const ADDRESS_PATTERN: &str = r"^((((25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0
 
 /// An `ip:port` or `unix:/path` address that may contain inclusive ranges, written `{a...b}`. IPv6 addresses
 /// are in brackets.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{text}")]
 pub struct AddressPattern {
     text: String,
     addresses: Vec<Address>,
@@ -93,12 +94,6 @@ fn expand_ranges(text: &str) -> Result<Vec<String>, ValueError> {
     }
     expanded.iter_mut().for_each(|head| head.push_str(rest));
     Ok(expanded)
-}
-
-impl fmt::Display for AddressPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
 }
 
 text_unit!(

@@ -1,6 +1,6 @@
 //! Byte sizes in Kubernetes quantity notation: `65536`, `10Mi`, `1.5Gi`.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -12,7 +12,7 @@ use crate::schema;
 const PATTERN: &str = r"^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$";
 
 /// A number of bytes. Preserves the original string.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, derive_more::Display)]
 #[serde(transparent)]
 pub struct ByteSize(Quantity);
 
@@ -42,12 +42,6 @@ impl FromStr for ByteSize {
                 "use a size such as 65536, 512Ki, 10Mi or 5Gi",
             )
         })
-    }
-}
-
-impl fmt::Display for ByteSize {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Patterns that match the callers in a mesh's access rules.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use super::{AccountPattern, ValueError, account::MAX_ACCOUNT_PATTERN_LEN};
 use crate::schema;
@@ -8,13 +8,15 @@ use crate::schema;
 const PATTERN: &str =
     r"^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]+((-+|\.)[a-z0-9]+)*))$";
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, derive_more::Display)]
 pub enum CallerPattern {
     /// `NAMESPACE/NAME` or `NAMESPACE/*`.
     Account(AccountPattern),
     /// `./NAME` or `./*`, in the called pod's namespace. Holds the part after `./`, which users may omit.
+    #[display("./{_0}")]
     Local(String),
     /// `*/*`.
+    #[display("*/*")]
     Any,
 }
 
@@ -53,16 +55,6 @@ impl FromStr for CallerPattern {
                 "use NAME or NAMESPACE/NAME, such as shop/web, shop/* for a whole namespace, ./* for the pod's own, or */*",
             )
         })
-    }
-}
-
-impl fmt::Display for CallerPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Account(pattern) => pattern.fmt(f),
-            Self::Local(name) => write!(f, "./{name}"),
-            Self::Any => f.write_str("*/*"),
-        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! File permissions in octal, as for `chmod`: `0644`.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use super::ValueError;
 use crate::schema;
@@ -8,7 +8,8 @@ use crate::schema;
 const PATTERN: &str = "^0[4-7][0-7]{2}$";
 
 /// Unix file permissions. The owner always has read access.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, derive_more::Display)]
+#[display("{_0:04o}")]
 pub struct FileMode(u16);
 
 impl FileMode {
@@ -33,12 +34,6 @@ impl FromStr for FileMode {
                 "use four octal digits in quotes, as in \"0644\" or \"0640\"",
             )
         })
-    }
-}
-
-impl fmt::Display for FileMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:04o}", self.0)
     }
 }
 

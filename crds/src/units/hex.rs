@@ -1,6 +1,6 @@
 //! Hex-encoded bytes: `0a1b2c`.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use super::ValueError;
 use crate::schema;
@@ -11,7 +11,8 @@ const PATTERN: &str = "^([0-9A-Fa-f]{2})+$";
 const MAX_BYTES: usize = 1024;
 
 /// A non-empty byte string, written as two hex digits per byte.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, derive_more::Display)]
+#[display("{}", hex::encode(_0))]
 pub struct HexBytes(Vec<u8>);
 
 impl HexBytes {
@@ -36,12 +37,6 @@ impl FromStr for HexBytes {
                 "use two hexadecimal digits per byte, as in 0a1b",
             )
         })
-    }
-}
-
-impl fmt::Display for HexBytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(&self.0))
     }
 }
 

@@ -1,7 +1,6 @@
 //! Listen addresses: an IP address without a port, or `unix:/path` for a Unix socket.
 
 use std::{
-    fmt,
     net::{IpAddr, Ipv4Addr},
     path::Path,
     str::FromStr,
@@ -17,10 +16,11 @@ use crate::schema;
 const PATTERN: &str = r"^(unix:/[!-~]*[!-.0-~]|[0-9.]{7,15}|[0-9A-Fa-f:.]{2,45})$";
 
 /// An address to listen on, without the port.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, derive_more::Display)]
 pub enum ListenAddress {
     Ip(IpAddr),
     /// An absolute path that fits in `sun_path`.
+    #[display("{UNIX_PREFIX}{}", _0.display())]
     Unix(Arc<Path>),
 }
 
@@ -63,15 +63,6 @@ impl FromStr for ListenAddress {
                     "use an address such as 127.0.0.1 or ::1, or unix:/path for a socket",
                 )
             }),
-        }
-    }
-}
-
-impl fmt::Display for ListenAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ip(ip) => ip.fmt(f),
-            Self::Unix(path) => write!(f, "{UNIX_PREFIX}{}", path.display()),
         }
     }
 }

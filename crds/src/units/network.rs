@@ -1,6 +1,6 @@
 //! IP networks in CIDR notation: `10.0.0.0/8`, `fd00::/8`, or a single address.
 
-use std::{fmt, net::IpAddr, str::FromStr};
+use std::{net::IpAddr, str::FromStr};
 
 use ipnet::IpNet;
 
@@ -11,7 +11,7 @@ use super::{
 use crate::schema;
 
 /// An IP network, given by an address and a prefix length.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct IpNetwork(IpNet);
 
 impl IpNetwork {
@@ -56,12 +56,6 @@ impl FromStr for IpNetwork {
                 "use a CIDR range such as 10.0.0.0/8 or fd00::/8, or a single address",
             )
         })
-    }
-}
-
-impl fmt::Display for IpNetwork {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Percentages, such as `10%`.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use super::ValueError;
 use crate::schema;
@@ -8,7 +8,8 @@ use crate::schema;
 const PATTERN: &str = "^([1-9][0-9]?|100)%$";
 
 /// A percentage from 1 to 100.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{_0}%")]
 pub struct Percent(u8);
 
 impl Percent {
@@ -28,12 +29,6 @@ impl FromStr for Percent {
         percent.map(Self).ok_or_else(|| {
             ValueError::new(format!("{text:?} is not a valid percentage"), "use 1% to 100%, such as 10%")
         })
-    }
-}
-
-impl fmt::Display for Percent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}%", self.0)
     }
 }
 

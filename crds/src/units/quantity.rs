@@ -1,6 +1,6 @@
 //! The subset of Kubernetes quantities needed for CPU and memory: `50m`, `1`, `0.5`, `128Mi`.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -15,7 +15,8 @@ const MAX_DECIMALS: usize = 9;
 const MAX_INTEGER_QUANTITY: u64 = 999_999_999_999_999;
 
 /// A CPU or memory quantity. Preserves the original string, so that pods show what the user wrote.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Display)]
+#[display("{text}")]
 pub struct Quantity {
     text: String,
     thousandths: u128,
@@ -89,12 +90,6 @@ impl PartialEq for Quantity {
 }
 
 impl Eq for Quantity {}
-
-impl fmt::Display for Quantity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
 
 impl Serialize for Quantity {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

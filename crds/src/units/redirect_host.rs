@@ -1,22 +1,26 @@
 //! Hosts that are allowed as browser redirect targets.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use super::{HttpUrl, ServerNamePattern, ValueError, patterns::PORT, server_name};
 use crate::schema;
 
 /// A host that browsers may be redirected to: `a.example.com`, or `*.example.com` for its subdomains. A port
 /// such as `:8443` or `:*` may follow. Without a port, only the scheme's default port matches.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, derive_more::Display)]
+#[display("{name}{port}")]
 pub struct RedirectHost {
     name: ServerNamePattern,
     port: RedirectPort,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, derive_more::Display)]
 enum RedirectPort {
+    #[display("")]
     SchemeDefault,
+    #[display(":{_0}")]
     Number(u16),
+    #[display(":*")]
     Any,
 }
 
@@ -60,16 +64,6 @@ impl FromStr for RedirectHost {
 /// Parses a nonzero port without a sign or leading zeros.
 fn parse_port(digits: &str) -> Option<u16> {
     digits.parse().ok().filter(|port: &u16| *port != 0 && port.to_string() == digits)
-}
-
-impl fmt::Display for RedirectHost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.port {
-            RedirectPort::SchemeDefault => write!(f, "{}", self.name),
-            RedirectPort::Number(port) => write!(f, "{}:{port}", self.name),
-            RedirectPort::Any => write!(f, "{}:*", self.name),
-        }
-    }
 }
 
 text_unit!(

@@ -1,6 +1,6 @@
 //! URLs of the HTTP and HTTPS servers that the sidecar itself calls.
 
-use std::{fmt, net::IpAddr, str::FromStr};
+use std::{net::IpAddr, str::FromStr};
 
 use serde::{Serialize, Serializer};
 
@@ -14,7 +14,8 @@ const MAX_LENGTH: usize = 2048;
 
 /// A URL such as `https://login.example.com/keys`, without userinfo or a fragment. It does not implement
 /// `Display` because the query may contain a secret; use [`HttpUrl::without_query`] in messages.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Hash)]
+#[debug("HttpUrl({:?})", self.without_query())]
 pub struct HttpUrl {
     text: String,
     is_https: bool,
@@ -123,12 +124,6 @@ fn parse_url(text: &str) -> Option<HttpUrl> {
         return None;
     }
     Some(HttpUrl { text: text.to_owned(), is_https: secure, host: host.to_owned(), port, path_start })
-}
-
-impl fmt::Debug for HttpUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("HttpUrl").field(&self.without_query()).finish()
-    }
 }
 
 impl Serialize for HttpUrl {

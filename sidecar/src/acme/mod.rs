@@ -119,7 +119,7 @@ impl CertificateManager {
         dns: Arc<dyn DnsResolver>,
         http: HttpChallenge,
     ) -> Self {
-        let challenges = ChallengeResponders { http, alpn: tls.acme_challenge().clone() };
+        let challenges = ChallengeResponders { http, alpn: tls.acme_challenge.clone() };
         let hosts = watch::Sender::default();
         let failures = Counter::default();
         ORDER_FAILURES.register(registry, failures.clone());

@@ -4,7 +4,6 @@
 use std::{
     cmp::Reverse,
     collections::HashSet,
-    fmt,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -38,7 +37,8 @@ pub enum LifecyclePhase {
 }
 
 /// A listener whose settings in the active configuration could not be applied.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{reason} ({})", self.state())]
 pub(crate) struct RejectedListener {
     pub(crate) listener: String,
     pub(crate) reason: Problem,
@@ -62,15 +62,11 @@ impl RejectedListener {
     }
 }
 
-impl fmt::Display for RejectedListener {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.reason, self.state())
-    }
-}
-
 /// Liveness, readiness and configuration status, shared between the control loop and the admin endpoints.
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default(new))]
 pub struct SidecarHealth {
+    #[educe(Default = watch::Sender::new(LifecyclePhase::Starting(vec!["no configuration has been loaded yet".into()])))]
     phase: watch::Sender<LifecyclePhase>,
     /// The problems that the parts report. While the sidecar starts, only those of failed calls.
     problems: watch::Sender<Vec<SidecarProblem>>,
@@ -79,6 +75,7 @@ pub struct SidecarHealth {
     reload_errors: watch::Sender<Vec<String>>,
     missing_config: watch::Sender<Vec<String>>,
     config_status: watch::Sender<SidecarStatus>,
+    #[educe(Default = Instant::now())]
     created_at: Instant,
     /// Time of the control loop's last heartbeat, in milliseconds since `created_at`.
     last_heartbeat_ms: AtomicU64,
@@ -86,25 +83,6 @@ pub struct SidecarHealth {
 }
 
 impl SidecarHealth {
-    pub fn new() -> Self {
-        let waiting = vec!["no configuration has been loaded yet".to_owned()];
-        Self {
-            phase: watch::Sender::new(LifecyclePhase::Starting(waiting)),
-            problems: watch::Sender::default(),
-            rejected_listeners: watch::Sender::default(),
-            reload_errors: watch::Sender::default(),
-            missing_config: watch::Sender::default(),
-            config_status: watch::Sender::new(SidecarStatus {
-                version: env!("CARGO_PKG_VERSION").to_owned(),
-                config_version: Some(crds::names::CONFIG_VERSION),
-                ..SidecarStatus::default()
-            }),
-            created_at: Instant::now(),
-            last_heartbeat_ms: AtomicU64::new(0),
-            refresh_requested: Notify::new(),
-        }
-    }
-
     pub fn phase(&self) -> LifecyclePhase {
         self.phase.borrow().clone()
     }
@@ -170,6 +148,8 @@ impl SidecarHealth {
             SidecarProblem { severity: Severity::Warning, ..problem }
         }));
         SidecarStatus {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            config_version: Some(crds::names::CONFIG_VERSION),
             problems: rank_and_truncate(problems),
             remarks,
             starting,
@@ -230,12 +210,6 @@ impl SidecarHealth {
                 }
             }
         }
-    }
-}
-
-impl Default for SidecarHealth {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

@@ -97,7 +97,7 @@ impl AdminEndpoints {
         if self.local_metrics && caller == AdminCaller::Remote && matches!(path, "/" | "/metrics" | MESH_PATH)
         {
             let message = "only processes in the pod may access this endpoint; add a listener to the policy to allow other clients\n";
-            return text_response(StatusCode::FORBIDDEN, message.to_owned());
+            return text_response(StatusCode::FORBIDDEN, message);
         }
         match path {
             "/" => self.handle_status_page(),
@@ -107,20 +107,23 @@ impl AdminEndpoints {
             STATUS_PATH => json_response(&self.health.config_status()),
             MESH_PATH => match &self.mesh {
                 Some(mesh) => json_response(&mesh.report()),
-                None => text_response(StatusCode::NOT_FOUND, "this pod is not in a mesh\n".to_owned()),
+                None => text_response(StatusCode::NOT_FOUND, "this pod is not in a mesh\n"),
             },
             _ => text_response(
                 StatusCode::NOT_FOUND,
-                "not found; available paths are /, /live, /ready, /metrics and /status\n".to_owned(),
+                "not found; available paths are /, /live, /ready, /metrics and /status\n",
             ),
         }
     }
 
     fn handle_live(&self) -> Response<Full<Bytes>> {
         if self.health.is_live() {
-            text_response(StatusCode::OK, "live\n".to_owned())
+            text_response(StatusCode::OK, "live\n")
         } else {
-            text_response(StatusCode::SERVICE_UNAVAILABLE, "the control loop is stuck and the kubelet will restart the sidecar; please report this and include the log\n".to_owned())
+            text_response(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the control loop is stuck and the kubelet will restart the sidecar; please report this and include the log\n",
+            )
         }
     }
 
@@ -130,12 +133,10 @@ impl AdminEndpoints {
                 let warnings = self.health.warnings().into_iter().map(|warning| warning + "\n");
                 text_response(StatusCode::OK, "ready\n".to_owned() + &warnings.collect::<String>())
             }
-            LifecyclePhase::Draining => {
-                text_response(StatusCode::SERVICE_UNAVAILABLE, "draining\n".to_owned())
-            }
+            LifecyclePhase::Draining => text_response(StatusCode::SERVICE_UNAVAILABLE, "draining\n"),
             LifecyclePhase::Starting(waiting) => {
                 let lines = waiting.into_iter().map(|reason| reason + "\n");
-                text_response(StatusCode::SERVICE_UNAVAILABLE, lines.collect())
+                text_response(StatusCode::SERVICE_UNAVAILABLE, lines.collect::<String>())
             }
         }
     }
@@ -184,11 +185,11 @@ fn handle_quit(
     if caller != AdminCaller::LocalProcess {
         return text_response(
             StatusCode::FORBIDDEN,
-            "only processes in the pod may stop the sidecar; connect directly to 127.0.0.1, not through a listener\n".to_owned(),
+            "only processes in the pod may stop the sidecar; connect directly to 127.0.0.1, not through a listener\n",
         );
     }
     quit_token.cancel();
-    text_response(StatusCode::OK, "ending\n".to_owned())
+    text_response(StatusCode::OK, "ending\n")
 }
 
 fn json_response(value: &impl Serialize) -> Response<Full<Bytes>> {
@@ -199,7 +200,7 @@ fn json_response(value: &impl Serialize) -> Response<Full<Bytes>> {
 }
 
 fn method_not_allowed(allowed: &'static str, message: &str) -> Response<Full<Bytes>> {
-    let mut response = text_response(StatusCode::METHOD_NOT_ALLOWED, message.to_owned());
+    let mut response = text_response(StatusCode::METHOD_NOT_ALLOWED, message);
     response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     response
 }
@@ -208,8 +209,8 @@ fn internal_error(action: &str, error: impl std::fmt::Display) -> Response<Full<
     text_response(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to {action}: {error}\n"))
 }
 
-pub(super) fn text_response(status: StatusCode, body: String) -> Response<Full<Bytes>> {
-    build_response(status, TEXT_CONTENT_TYPE, body)
+pub(super) fn text_response(status: StatusCode, body: impl Into<String>) -> Response<Full<Bytes>> {
+    build_response(status, TEXT_CONTENT_TYPE, body.into())
 }
 
 fn build_response(status: StatusCode, content_type: &'static str, body: String) -> Response<Full<Bytes>> {

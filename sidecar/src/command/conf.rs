@@ -174,10 +174,8 @@ impl ConfArgs {
                     write_output(Path::new(STDIO_PATH), line.as_bytes())
                 }
                 ConfAction::Delete { key, store_address } => {
-                    match StoreClient::new(store_address.address).delete(&key).await? {
-                        true => Ok(()),
-                        false => Err(ConfError::NothingToDelete(key)),
-                    }
+                    let existed = StoreClient::new(store_address.address).delete(&key).await?;
+                    existed.ok_or(ConfError::NothingToDelete(key))
                 }
                 ConfAction::Get { output, key, watch: true, store_address } => {
                     let mut terminate = signal(SignalKind::terminate()).map_err(ConfError::RuntimeStart)?;

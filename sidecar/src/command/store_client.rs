@@ -27,10 +27,11 @@ const KEY_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// The address of a key-value store.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub(super) enum StoreEndpoint {
     /// Host and port.
     Tcp(String),
+    #[display("unix:{_0}")]
     Unix(String),
 }
 
@@ -284,15 +285,6 @@ impl FromStr for StoreEndpoint {
         match port.map(|(_, port)| port.parse()) {
             Some(Ok(1_u16..)) => Ok(Self::Tcp(text.to_owned())),
             _ => Err("expected HOST:PORT, http://HOST:PORT or unix:/PATH, such as 127.0.0.1:7070"),
-        }
-    }
-}
-
-impl std::fmt::Display for StoreEndpoint {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Tcp(address) => f.write_str(address),
-            Self::Unix(path) => write!(f, "unix:{path}"),
         }
     }
 }

@@ -114,13 +114,8 @@ impl IssuerClient {
         let mut headers = HeaderMap::new();
         headers.insert(header::AUTHORIZATION, self.authorization_header()?);
         headers.insert(header::CONTENT_TYPE, PEM_CONTENT_TYPE);
-        let spec = RequestSpec {
-            method: Method::POST,
-            headers,
-            body: request.into(),
-            timeout: REQUEST_TIMEOUT,
-            max_response_bytes: MAX_RESPONSE_BYTES,
-        };
+        let spec = RequestSpec::new(Method::POST, REQUEST_TIMEOUT, MAX_RESPONSE_BYTES);
+        let spec = RequestSpec { headers, body: request.into(), ..spec };
         let remote =
             RemoteEndpoint::new(url, Some(Arc::new(TlsClient::from_roots(roots)?)), Arc::clone(&self.dns))
                 .outside_mesh();

@@ -19,18 +19,15 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(600);
 /// certificate seems due, for example because the clock is wrong.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
+#[derive(educe::Educe)]
+#[educe(Default)]
 pub(super) struct RenewalSchedule {
     /// The current certificate's expiry and the renewal time chosen for it, as Unix timestamps.
     expiry_and_renewal_time: Option<(i64, i64)>,
+    #[educe(Default = new_backoff())]
     backoff: ExponentialBackoff,
     /// Earliest time for the next request.
     earliest_next_request: Option<Instant>,
-}
-
-impl Default for RenewalSchedule {
-    fn default() -> Self {
-        Self { expiry_and_renewal_time: None, backoff: new_backoff(), earliest_next_request: None }
-    }
 }
 
 impl RenewalSchedule {

@@ -90,11 +90,11 @@ impl ConfigSelector {
         };
         let version = ConfigVersion { origin, policy: loaded.config.policy().cloned(), fingerprint };
         if decide_reload(self.active.as_ref(), &version) != ReloadDecision::Apply {
-            tracing::debug!(source = origin.as_str(), name = document.name, "ignoring older configuration");
+            tracing::debug!(source = origin.name(), name = document.name, "ignoring older configuration");
             return Ok(None);
         }
         for warning in loaded.warnings.iter().take(MAX_LOGGED_PROBLEMS) {
-            tracing::warn!(source = origin.as_str(), name = document.name, "{warning}");
+            tracing::warn!(source = origin.name(), name = document.name, "{warning}");
         }
         self.active = Some(version);
         self.unknown_fields = loaded.config.other_unknown_fields().cloned().collect();
@@ -106,7 +106,7 @@ impl ConfigSelector {
     pub(super) fn report_missing(&mut self, origin: ConfigOrigin, missing: String) -> Result<(), String> {
         if self.active.is_some() {
             tracing::warn!(
-                source = origin.as_str(),
+                source = origin.name(),
                 missing,
                 "configuration source is unavailable; keeping the current configuration"
             );
@@ -125,7 +125,7 @@ impl ConfigSelector {
                     "no configuration found; not serving until one is available"
                 );
             } else {
-                tracing::info!(source = origin.as_str(), awaited = missing, "waiting for a configuration");
+                tracing::info!(source = origin.name(), awaited = missing, "waiting for a configuration");
             }
             self.missing.insert(origin, missing);
             let waiting = self.missing.values().map(|missing| format!("no configuration: {missing}"));
@@ -159,7 +159,7 @@ impl ConfigSelector {
             "no valid configuration yet"
         };
         tracing::error!(
-            source = origin.as_str(),
+            source = origin.name(),
             name = document.name,
             problems = problems.len(),
             "configuration rejected; {outcome}"

@@ -163,7 +163,7 @@ impl ControlLoop {
         let refused = self.services.failed_listeners().len() + config.other_unknown_fields().count();
         let generation = config.policy().map(|policy| policy.generation);
         tracing::info!(
-            source = origin.as_str(),
+            source = origin.name(),
             name = document.name,
             generation,
             listeners = config.listeners().len(),

@@ -20,7 +20,7 @@ mod signals;
 pub(crate) mod status_socket;
 pub(crate) mod tap;
 
-use std::{fmt, io, net::SocketAddr, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
 use prometheus_client::registry::Registry;
 use sidecar_base::problem::Problem;
@@ -76,10 +76,11 @@ pub struct RuntimeOptions {
 }
 
 /// Where the configuration comes from.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Display)]
 pub enum ConfigInput {
     /// A file or directory that is watched for changes, optionally along with the ConfigMap that it is
     /// mounted from.
+    #[display("{}", path.display())]
     Watched {
         path: PathBuf,
         config_map: Option<ObjectName>,
@@ -88,6 +89,7 @@ pub enum ConfigInput {
     },
     /// A fixed configuration that the caller has already validated. The process exits if a listener cannot be
     /// opened.
+    #[display("{}", _0.name)]
     Static(ConfigDocument),
 }
 
@@ -101,15 +103,6 @@ impl ConfigInput {
     /// API server.
     fn has_no_api_server_source(&self) -> bool {
         !matches!(self, Self::Watched { config_map: Some(_), .. })
-    }
-}
-
-impl fmt::Display for ConfigInput {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Watched { path, .. } => path.display().fmt(f),
-            Self::Static(document) => f.write_str(&document.name),
-        }
     }
 }
 

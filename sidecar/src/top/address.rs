@@ -1,13 +1,14 @@
 //! The address at which a sidecar serves its metrics.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use crds::{names::ADMIN_PORT, units::HttpUrl};
 
 const METRICS_PATH: &str = "/metrics";
 
 /// An admin address: `http://HOST:PORT`, or just `HOST:PORT`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("http://{}", _0.authority())]
 pub struct AdminAddress(HttpUrl);
 
 /// An error parsing an [`AdminAddress`].
@@ -38,12 +39,6 @@ impl FromStr for AdminAddress {
         let port = if has_port { String::new() } else { format!(":{ADMIN_PORT}") };
         let url = format!("http://{host}{port}{METRICS_PATH}").parse::<HttpUrl>().ok();
         url.filter(|url| url.path() == METRICS_PATH).map(Self).ok_or(AdminAddressError::Invalid)
-    }
-}
-
-impl fmt::Display for AdminAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http://{}", self.0.authority())
     }
 }
 

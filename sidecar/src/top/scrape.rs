@@ -2,8 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use http::{HeaderMap, Method};
+use http::Method;
 use sidecar_net::{
     dns::SystemDns,
     remote::{self, RemoteEndpoint, RemoteError, RequestSpec},
@@ -27,13 +26,7 @@ impl Scraper {
 
 impl MetricsSource for Scraper {
     async fn scrape(&self) -> Result<String, SourceError> {
-        let spec = RequestSpec {
-            method: Method::GET,
-            headers: HeaderMap::new(),
-            body: Bytes::new(),
-            timeout: SCRAPE_TIMEOUT,
-            max_response_bytes: MAX_RESPONSE_BYTES,
-        };
+        let spec = RequestSpec::new(Method::GET, SCRAPE_TIMEOUT, MAX_RESPONSE_BYTES);
         let page = self.0.fetch(spec).await.map_err(|error| describe_error(&error))?;
         Ok(String::from_utf8(page.into())?)
     }

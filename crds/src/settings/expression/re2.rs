@@ -49,6 +49,7 @@ struct Flags {
     dot_matches_newline: bool,
 }
 
+#[derive(Default)]
 struct Translator<'a> {
     rest: &'a str,
     output: String,
@@ -60,13 +61,7 @@ struct Translator<'a> {
 }
 
 pub(super) fn translate(pattern: &str) -> Result<String> {
-    let mut translator = Translator {
-        rest: pattern,
-        output: String::new(),
-        flags: Flags::default(),
-        outer_flags: Vec::new(),
-        can_repeat_last_item: false,
-    };
+    let mut translator = Translator { rest: pattern, ..Translator::default() };
     let mut follows_repetition = false;
     while !translator.rest.is_empty() {
         let repetition = translator.read_repetition()?;

@@ -66,8 +66,6 @@ const UNAVAILABLE_MESSAGE: &str =
 pub(super) struct ExtAuthzClient {
     pub(super) settings: Arc<ExternalAuth>,
     remote: Arc<RemoteEndpoint>,
-    /// Headers to copy from the service's response to the upstream request.
-    pub(super) forwarded_headers: Vec<String>,
     control_runtime: Handle,
     /// Whether the last authorization request failed.
     failing: AtomicBool,
@@ -81,20 +79,15 @@ impl ExtAuthzClient {
         Ok(Self {
             settings: Arc::new(settings.clone()),
             remote: Arc::new(remote.with_pool()),
-            forwarded_headers: settings.response_headers.clone(),
+
             control_runtime,
             failing: AtomicBool::new(false),
         })
     }
 
     pub(super) fn authorize(&self, context: &AuthContext<'_>) -> AuthCheck<'_> {
-        let spec = RequestSpec {
-            method: Method::GET,
-            headers: authz_request_headers(context),
-            body: Bytes::new(),
-            timeout: self.settings.timeout.as_std(),
-            max_response_bytes: MAX_RESPONSE_BYTES,
-        };
+        let mut spec = RequestSpec::new(Method::GET, self.settings.timeout.as_std(), MAX_RESPONSE_BYTES);
+        spec.headers = authz_request_headers(context);
         AuthCheck::Pending(Box::pin(async move {
             let remote = Arc::clone(&self.remote);
             let response = self.control_runtime.spawn(async move { remote.send(spec).await }).await;
@@ -128,7 +121,7 @@ impl ExtAuthzClient {
         }
         let mut lines = Vec::new();
         let mut name = None;
-        for header in &self.forwarded_headers {
+        for header in &self.settings.response_headers {
             for value in response.headers().get_all(header.as_str()) {
                 name = name.or_else(|| Some(String::from_utf8_lossy(value.as_bytes())));
                 for part in [header.as_bytes(), b": ", value.as_bytes(), b"\r\n"] {

@@ -134,9 +134,7 @@ impl Authenticator {
         }
         let claims = jwt.iter().flat_map(|jwt| &jwt.claim_headers).map(|claim| claim.header.clone());
         let oidc_headers = oidc_client.iter().flat_map(|oidc_client| oidc_client.identity_headers());
-        let ext_authz_headers = ext_authz
-            .iter()
-            .flat_map(|ext_authz: &ExtAuthzClient| ext_authz.forwarded_headers.iter().cloned());
+        let ext_authz_headers = settings.external.iter().flat_map(|service| service.response_headers.clone());
         let basic_headers = passwords.iter().map(|_| passwords::USER_HEADER.to_owned());
         let claims: Vec<_> =
             claims.chain(oidc_headers).chain(ext_authz_headers).chain(basic_headers).collect();
@@ -268,8 +266,8 @@ impl Authenticator {
             None | Some((_, TokenOutcome::Missing)) => {}
             Some((_, TokenOutcome::Allowed(client))) => return Some(AuthCheck::allow(client)),
             // The issuer may have rotated its keys, so refetch the key set.
-            Some((jwt, TokenOutcome::Invalid(token_error)))
-                if token_error.is_unknown_key() && !context.has_awaited_pending_check =>
+            Some((jwt, TokenOutcome::Invalid(jwt::TokenError::UnknownKey)))
+                if !context.has_awaited_pending_check =>
             {
                 let stale_keys = token_cache.key_set_snapshot();
                 return Some(AuthCheck::Pending(Box::pin(async {

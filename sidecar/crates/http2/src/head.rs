@@ -37,7 +37,7 @@ pub struct DecodedHead {
     /// Bitmask of the pseudo-headers that are present.
     present_pseudo_headers: u8,
     /// The sender marked a pseudo-header as never indexed.
-    has_never_indexed_pseudo_header: bool,
+    pub(crate) has_never_indexed_pseudo_header: bool,
     /// Offset in `buffer` of the first regular header.
     regular_headers_start: usize,
     /// Index in `fields` of the first `cookie` field, into which all later ones are merged.
@@ -334,11 +334,6 @@ impl DecodedHead {
 
     pub(crate) fn is_valid_trailers(&self) -> bool {
         !self.is_malformed && self.present_pseudo_headers == 0
-    }
-
-    /// Returns `true` if the sender marked any pseudo-header as never indexed.
-    pub(crate) fn has_never_indexed_pseudo_header(&self) -> bool {
-        self.has_never_indexed_pseudo_header
     }
 
     pub(crate) fn content_length(&self) -> Option<u64> {

@@ -36,7 +36,7 @@ pub(crate) struct StreamTable {
     last_accessed_slot: usize,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Stream {
     /// Bytes that may still be sent. Negative if the peer has shrunk the window below what is in flight.
     pub(crate) send_window: i64,
@@ -71,9 +71,10 @@ pub(crate) struct Stream {
 }
 
 /// The state of a stream in the DATA frame scheduler.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum SendState {
     /// The caller has no data waiting.
+    #[default]
     Idle,
     /// The stream's own window is exhausted.
     StreamWindowExhausted,
@@ -85,25 +86,7 @@ pub(crate) enum SendState {
 
 impl Stream {
     pub(crate) fn new(send_window: i64, now: Micros) -> Self {
-        Self {
-            send_window,
-            recv_window_growth: 0,
-            unacked_bytes: 0,
-            buffered_bytes: 0,
-            pending_window_increment: 0,
-            target_window_growth: 0,
-            is_window_reclaimed: false,
-            prioritized: (0, 0),
-            opened_at: now,
-            remaining_content_length: None,
-            has_final_response: false,
-            is_head_request: false,
-            send_ended: false,
-            receive_ended: false,
-            is_reset: false,
-            reset_by_peer: false,
-            send_state: SendState::Idle,
-        }
+        Self { send_window, opened_at: now, ..Self::default() }
     }
 
     /// Returns `true` if the stream was reset or has ended in both directions.

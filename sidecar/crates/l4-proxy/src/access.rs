@@ -24,7 +24,7 @@ pub struct ConnectionLogger {
 }
 
 /// The access log entry for one connection or session.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LogRecord<'a> {
     /// `Connection` for TCP, and `Session` for UDP.
     pub(super) kind: &'static str,

@@ -52,7 +52,7 @@ pub(super) struct Acceptor {
 /// An accepted connection, which counts against the connection limit until its permit is dropped.
 pub struct AcceptedConnection {
     stream: AcceptedSocket,
-    permit: ConnectionPermit,
+    pub permit: ConnectionPermit,
 }
 
 /// A connected socket. A new one is not registered with a runtime yet.
@@ -301,10 +301,6 @@ impl AcceptedConnection {
     pub fn take_http_return(&mut self) -> Option<HttpReturn> {
         let AcceptedSocket::Registered(_, http_return) = &mut self.stream else { return None };
         http_return.take()
-    }
-
-    pub fn permit(&self) -> &ConnectionPermit {
-        &self.permit
     }
 
     /// Closes the connection with a reset.

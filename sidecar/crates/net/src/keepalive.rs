@@ -5,14 +5,19 @@ use std::{io, os::fd::AsFd, time::Duration};
 
 use socket2::{SockRef, TcpKeepalive};
 
-/// Settings that control when the kernel considers a peer dead.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Settings that control when the kernel considers a peer dead. By default, that takes about 45 s on an idle
+/// connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, educe::Educe)]
+#[educe(Default)]
 pub struct Keepalive {
     /// Idle time before the first probe. This and `interval` are rounded up to whole seconds.
+    #[educe(Default = Duration::from_secs(30))]
     pub idle: Duration,
     /// Time between unacknowledged probes.
+    #[educe(Default = Duration::from_secs(5))]
     pub interval: Duration,
     /// Number of unacknowledged probes before the connection is dropped, at most 127.
+    #[educe(Default = 3)]
     pub probes: u32,
     /// How long sent data may stay unacknowledged (`TCP_USER_TIMEOUT`). `None` uses the kernel's default.
     pub user_timeout: Option<Duration>,
@@ -21,18 +26,6 @@ pub struct Keepalive {
 /// The largest keepalive time that the kernel accepts.
 const MAX_KEEPALIVE_SECS: u64 = i16::MAX as u64;
 const MAX_USER_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
-
-impl Default for Keepalive {
-    /// Returns settings that detect a dead peer on an idle connection after about 45 s.
-    fn default() -> Self {
-        Self {
-            idle: Duration::from_secs(30),
-            interval: Duration::from_secs(5),
-            probes: 3,
-            user_timeout: None,
-        }
-    }
-}
 
 impl Keepalive {
     /// Gives up after five minutes, for connections whose application has not asked for any timeout. After an outage

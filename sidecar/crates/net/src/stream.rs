@@ -37,8 +37,9 @@ use super::{
 const ACK_POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
 /// A connection to a client or to a backend.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub enum Stream {
+    #[from]
     Plain(Socket),
     /// A TLS connection. It is boxed because a TLS session is much larger than a socket.
     Tls(Box<TlsSession<Socket>>),
@@ -384,12 +385,6 @@ impl Socket {
     }
 }
 
-impl From<Socket> for Stream {
-    fn from(socket: Socket) -> Self {
-        Self::Plain(socket)
-    }
-}
-
 impl From<AsyncTcpStream> for Stream {
     fn from(stream: AsyncTcpStream) -> Self {
         Self::Plain(Socket::Tcp(stream))
@@ -424,21 +419,9 @@ impl AsFd for Socket {
     }
 }
 
-impl AsFd for Stream {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket().as_fd()
-    }
-}
-
-/// Delegates a call to the value in each enum variant.
-macro_rules! delegate {
-    ($self:ident, $($variant:ident)|+, $inner:ident => $call:expr) => {
-        match $self {
-            $(Self::$variant($inner) => $call,)+
-        }
-    };
-}
-
+/// Implements `AsyncRead` and `AsyncWrite` for an enum by delegating to the stream in each variant. The caller imports
+/// both traits and the types of their methods.
+#[macro_export]
 macro_rules! impl_async_io {
     ($kind:ty, $($variant:ident)|+) => {
         impl AsyncRead for $kind {
@@ -447,8 +430,9 @@ macro_rules! impl_async_io {
                 context: &mut Context<'_>,
                 buffer: &mut ReadBuf<'_>,
             ) -> Poll<io::Result<()>> {
-                let this = self.get_mut();
-                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_read(context, buffer))
+                match self.get_mut() {
+                    $(Self::$variant(inner) => Pin::new(inner).poll_read(context, buffer),)+
+                }
             }
         }
 
@@ -458,8 +442,9 @@ macro_rules! impl_async_io {
                 context: &mut Context<'_>,
                 bytes: &[u8],
             ) -> Poll<io::Result<usize>> {
-                let this = self.get_mut();
-                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_write(context, bytes))
+                match self.get_mut() {
+                    $(Self::$variant(inner) => Pin::new(inner).poll_write(context, bytes),)+
+                }
             }
 
             fn poll_write_vectored(
@@ -467,22 +452,27 @@ macro_rules! impl_async_io {
                 context: &mut Context<'_>,
                 slices: &[IoSlice<'_>],
             ) -> Poll<io::Result<usize>> {
-                let this = self.get_mut();
-                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_write_vectored(context, slices))
+                match self.get_mut() {
+                    $(Self::$variant(inner) => Pin::new(inner).poll_write_vectored(context, slices),)+
+                }
             }
 
             fn is_write_vectored(&self) -> bool {
-                delegate!(self, $($variant)|+, inner => inner.is_write_vectored())
+                match self {
+                    $(Self::$variant(inner) => inner.is_write_vectored(),)+
+                }
             }
 
             fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-                let this = self.get_mut();
-                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_flush(context))
+                match self.get_mut() {
+                    $(Self::$variant(inner) => Pin::new(inner).poll_flush(context),)+
+                }
             }
 
             fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-                let this = self.get_mut();
-                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_shutdown(context))
+                match self.get_mut() {
+                    $(Self::$variant(inner) => Pin::new(inner).poll_shutdown(context),)+
+                }
             }
         }
     };

@@ -2,7 +2,6 @@
 //! does not have to query the kernel before every read. It also keeps its kernel buffers within the memory budget.
 
 use std::{
-    fmt,
     future::{pending, poll_fn},
     io::{self, IoSlice},
     net::{IpAddr, Shutdown, SocketAddr, TcpStream},
@@ -36,6 +35,8 @@ use super::{
 };
 
 /// A TCP connection registered with the runtime of its thread.
+#[derive(derive_more::Debug)]
+#[debug("{:?}", socket.get_ref())]
 pub struct AsyncTcpStream {
     socket: AsyncFd<Arc<TcpStream>>,
     buffers: Arc<SocketBuffers>,
@@ -419,12 +420,6 @@ impl AsyncWrite for AsyncTcpStream {
 impl AsFd for AsyncTcpStream {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.get_ref().as_fd()
-    }
-}
-
-impl fmt::Debug for AsyncTcpStream {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.socket.get_ref().fmt(formatter)
     }
 }
 

@@ -12,6 +12,7 @@ use super::StoreError;
 const FAILURE_THRESHOLD: u32 = 3;
 
 /// Circuit breaker for one kind of store request. Logs each outage once.
+#[derive(Default)]
 pub(super) struct CircuitBreaker {
     /// The effect of an open breaker, such as "cache reads are disabled". Used in log
     /// messages.
@@ -29,16 +30,12 @@ pub(super) struct CircuitBreaker {
 }
 
 impl CircuitBreaker {
-    pub(super) fn new(store: String, outage_description: &'static str) -> Self {
+    pub(super) fn new(store_name: String, outage_impact: &'static str) -> Self {
         Self {
-            outage_impact: outage_description,
-            store_name: store,
-            consecutive_failures: AtomicU32::new(0),
-            is_open: AtomicBool::new(false),
-            opened_notify: Notify::new(),
-            last_error: Mutex::default(),
-            outage: Mutex::default(),
+            outage_impact,
+            store_name,
             has_succeeded_since_opening: AtomicBool::new(true),
+            ..Self::default()
         }
     }
 

@@ -21,74 +21,55 @@ use sidecar_core::telemetry::{
     series::{self, MetricValue},
 };
 
-/// Why a response was not stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AbandonReason {
-    /// A circuit breaker was open when the fill started.
-    StoreDown,
-    /// The memory budget for fills was exhausted.
-    NoMemory,
-    /// The store accepted the body too slowly.
-    StoreTooSlow,
-    /// The store rejected or aborted the upload.
-    UploadFailed,
-    /// The body ended early.
-    IncompleteBody,
-    /// The response exceeds half of the disk tier's capacity.
-    TooLarge,
-    /// The object's index in the bucket has no room for another piece.
-    IndexFull,
+crds::named_enum! {
+    /// Why a response was not stored.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum AbandonReason {
+        /// A circuit breaker was open when the fill started.
+        StoreDown = "down",
+        /// The memory budget for fills was exhausted.
+        NoMemory = "no-memory",
+        /// The store accepted the body too slowly.
+        StoreTooSlow = "slow",
+        /// The store rejected or aborted the upload.
+        UploadFailed = "failed",
+        /// The body ended early.
+        IncompleteBody = "incomplete",
+        /// The response exceeds half of the disk tier's capacity.
+        TooLarge = "too-large",
+        /// The object's index in the bucket has no room for another piece.
+        IndexFull = "index-full",
+    }
 }
 
-impl AbandonReason {
-    const ALL: [(Self, &str); 7] = [
-        (Self::StoreDown, "down"),
-        (Self::NoMemory, "no-memory"),
-        (Self::StoreTooSlow, "slow"),
-        (Self::UploadFailed, "failed"),
-        (Self::IncompleteBody, "incomplete"),
-        (Self::TooLarge, "too-large"),
-        (Self::IndexFull, "index-full"),
-    ];
+crds::named_enum! {
+    /// Why an object was evicted from the store.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum EvictionReason {
+        /// The cached response is stale.
+        Outdated = "outdated",
+        /// The object failed verification.
+        Corrupt = "damaged",
+        /// The object had to make room for others.
+        Unused = "unused",
+        /// The disk had room, but its index in memory did not.
+        IndexFull = "index-full",
+    }
 }
 
-/// Why an object was evicted from the store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum EvictionReason {
-    /// The cached response is stale.
-    Outdated,
-    /// The object failed verification.
-    Corrupt,
-    /// The object had to make room for others.
-    Unused,
-    /// The disk had room, but its index in memory did not.
-    IndexFull,
-}
-
-impl EvictionReason {
-    const ALL: [(Self, &str); 4] = [
-        (Self::Outdated, "outdated"),
-        (Self::Corrupt, "damaged"),
-        (Self::Unused, "unused"),
-        (Self::IndexFull, "index-full"),
-    ];
-}
-
-/// What keeps a store from taking or keeping responses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StoreObstacle {
-    Failing,
-    NoMemory,
-    Slow,
-    NoSpace,
+crds::named_enum! {
+    /// What keeps a store from taking or keeping responses.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum StoreObstacle {
+        Failing,
+        NoMemory,
+        Slow,
+        NoSpace,
+    }
 }
 
 /// The number of lost responses for each of [`StoreObstacle::ALL`].
 pub type ObstacleCounts = [u64; StoreObstacle::ALL.len()];
-
-impl StoreObstacle {
-    pub const ALL: [Self; 4] = [Self::Failing, Self::NoMemory, Self::Slow, Self::NoSpace];
-}
 
 /// The counters of one store.
 #[derive(Debug, Default)]
@@ -294,8 +275,8 @@ impl Collector for CacheStoreMetrics {
             });
             series::encode_family(&mut encoder, metric, series)?;
         }
-        let abandoned = AbandonReason::ALL.map(|(reason, name)| (reason as usize, name));
-        let evicted = EvictionReason::ALL.map(|(reason, name)| (reason as usize, name));
+        let abandoned = AbandonReason::ALL.map(AbandonReason::name);
+        let evicted = EvictionReason::ALL.map(EvictionReason::name);
         encode_by_reason(&ABANDONED, &mut encoder, &stores, &abandoned, |stats| &stats.abandoned_fills)?;
         encode_by_reason(&EVICTED, &mut encoder, &stores, &evicted, |stats| &stats.evictions)
     }
@@ -305,13 +286,13 @@ fn encode_by_reason(
     metric: &Metric,
     encoder: &mut DescriptorEncoder<'_>,
     stores: &BTreeMap<String, Arc<StoreStats>>,
-    reasons: &[(usize, &str)],
+    reasons: &[&str],
     counts: fn(&StoreStats) -> &[AtomicU64],
 ) -> fmt::Result {
     let series = stores.iter().flat_map(|(store, stats)| {
-        reasons.iter().map(move |(reason, name)| {
+        reasons.iter().zip(counts(stats)).map(move |(name, count)| {
             let labels = [("store", store.as_str()), ("reason", *name)];
-            (labels, MetricValue::Count(counts(stats)[*reason].load(Relaxed)))
+            (labels, MetricValue::Count(count.load(Relaxed)))
         })
     });
     series::encode_family(encoder, metric, series)

@@ -500,17 +500,13 @@ impl<'a> Analyzer<'a> {
     }
 
     fn require_test(&self, expression: &Expr<'_>, name: &str) -> CheckResult {
-        if is_test(&self.environment.empty_state(), name) || self.is_guarded(name) {
-            return Ok(());
-        }
-        Err(error_at(expression, format!("test {name} is unknown"), "correct its name"))
+        let is_known = is_test(&self.environment.empty_state(), name) || self.is_guarded(name);
+        is_known.ok_or_else(|| error_at(expression, format!("test {name} is unknown"), "correct its name"))
     }
 
     fn require_filter(&self, expression: &Expr<'_>, name: &str) -> CheckResult {
-        if is_filter(&self.environment.empty_state(), name) || self.is_guarded(name) {
-            return Ok(());
-        }
-        Err(error_at(expression, format!("filter {name} is unknown"), "correct its name"))
+        let is_known = is_filter(&self.environment.empty_state(), name) || self.is_guarded(name);
+        is_known.ok_or_else(|| error_at(expression, format!("filter {name} is unknown"), "correct its name"))
     }
 
     /// Checks the name of the filter or test that `filter` applies to each item, as in `map('trim')`.

@@ -9,11 +9,11 @@ use std::{
 
 use clap::{ArgGroup, Args, builder::ArgPredicate};
 use crds::units::{BucketName, ByteSize, HttpUrl, PathPrefix, ValueError};
-use sidecar_core::flags::duration;
+use sidecar_core::flags::{self, duration};
 
 /// A replacement for MinIO's sidekick that accepts the same flags.
 #[derive(Debug, Clone, Args)]
-#[command(group = ArgGroup::new("cache_tier").multiple(true))]
+#[command(group = ArgGroup::new("cache_tier").multiple(true), mut_args = flags::prefix_env("SIDEKICK_"))]
 pub(in crate::command) struct BalanceArgs {
     /// Sites in failover order: comma-separated pools of URLs, with ranges such as http://minio{1...4}:9000
     #[arg(value_name = "SITE", required = true, num_args = 1..)]
@@ -25,96 +25,84 @@ pub(in crate::command) struct BalanceArgs {
         short,
         long,
         value_name = "[HOST]:PORT",
-        env = "SIDEKICK_ADDRESS",
+        env,
         default_value = ":8080",
         default_value_if("sign_region", ArgPredicate::IsPresent, "127.0.0.1:8080")
     )]
     pub(super) address: ListenAddress,
 
     /// Health check path, which must return 200
-    #[arg(short = 'p', long, value_name = "PATH", env = "SIDEKICK_HEALTH_PATH", default_value = "/")]
+    #[arg(short = 'p', long, value_name = "PATH", env, default_value = "/")]
     pub(super) health_path: HealthCheckPath,
 
     /// Health check path for the last site, which may be read-only [default: same as --health-path]
-    #[arg(short, long, value_name = "PATH", env = "SIDEKICK_READ_HEALTH_PATH")]
+    #[arg(short, long, value_name = "PATH", env)]
     pub(super) read_health_path: Option<HealthCheckPath>,
 
     /// Health check port; 0 uses the server's port
-    #[arg(long, value_name = "PORT", env = "SIDEKICK_HEALTH_PORT", default_value = "0")]
+    #[arg(long, value_name = "PORT", env, default_value = "0")]
     pub(super) health_port: u16,
 
     /// Interval between health checks; a number without a unit means seconds
-    #[arg(short = 'd', long, value_name = "DURATION", env = "SIDEKICK_HEALTH_DURATION", default_value = "5s", value_parser = parse_interval)]
+    #[arg(short = 'd', long, value_name = "DURATION", env, default_value = "5s", value_parser = parse_interval)]
     pub(super) health_duration: Duration,
 
     /// Health check timeout
-    #[arg(long, value_name = "DURATION", env = "SIDEKICK_HEALTH_TIMEOUT", default_value = "10s", value_parser = parse_interval)]
+    #[arg(long, value_name = "DURATION", env, default_value = "10s", value_parser = parse_interval)]
     pub(super) health_timeout: Duration,
 
     /// Run health checks only while a server is down, and rely on request failures while it is up
-    #[arg(long, env = "SIDEKICK_HEALTH_OPTIMISTIC")]
+    #[arg(long, env)]
     pub(super) health_optimistic: bool,
 
     /// Load balancing algorithm within a site
-    #[arg(long, value_name = "HOW", env = "SIDEKICK_HOST_BALANCE", value_enum, default_value = "adaptive")]
+    #[arg(long, value_name = "HOW", env, value_enum, default_value = "adaptive")]
     pub(super) host_balance: BalanceAlgorithmArg,
 
     /// Treat each address of a DNS name as a separate server. The sidecar always does this, so the flag has
     /// no effect
-    #[arg(long, env = "SIDEKICK_RR_DNS_MODE")]
+    #[arg(long, env)]
     pub(super) rr_dns_mode: bool,
 
     /// Maximum time to cache DNS records, regardless of their TTL
-    #[arg(long, value_name = "DURATION", env = "SIDEKICK_DNS_TTL", default_value = "10m", value_parser = parse_interval)]
+    #[arg(long, value_name = "DURATION", env, default_value = "10m", value_parser = parse_interval)]
     pub(super) dns_ttl: Duration,
 
     /// Skip verification of server certificates. This lets an on-path attacker read and modify all traffic
-    #[arg(short, long, env = "SIDEKICK_INSECURE")]
+    #[arg(short, long, env)]
     pub(super) insecure: bool,
 
     /// PEM file with the CAs that verify server certificates [default: the system's CAs]
-    #[arg(long, value_name = "FILE", env = "SIDEKICK_CACERT")]
+    #[arg(long, value_name = "FILE", env)]
     pub(super) cacert: Option<PathBuf>,
 
     /// PEM file with the client certificate to present to servers
-    #[arg(long, value_name = "FILE", env = "SIDEKICK_CLIENT_CERT", requires = "client_key")]
+    #[arg(long, value_name = "FILE", env, requires = "client_key")]
     pub(super) client_cert: Option<PathBuf>,
 
     /// PEM file with the private key for --client-cert
-    #[arg(long, value_name = "FILE", env = "SIDEKICK_CLIENT_KEY", requires = "client_cert")]
+    #[arg(long, value_name = "FILE", env, requires = "client_cert")]
     pub(super) client_key: Option<PathBuf>,
 
     /// PEM file with the certificate to present to clients; reloaded when it changes
-    #[arg(long, value_name = "FILE", env = "SIDEKICK_CERT", requires = "key")]
+    #[arg(long, value_name = "FILE", env, requires = "key")]
     pub(super) cert: Option<PathBuf>,
 
     /// PEM file with the private key for --cert
-    #[arg(long, value_name = "FILE", env = "SIDEKICK_KEY", requires = "cert")]
+    #[arg(long, value_name = "FILE", env, requires = "cert")]
     pub(super) key: Option<PathBuf>,
 
     /// Password for --key. Prefer SIDEKICK_KEY_PASSWORD, because other users can read command-line arguments
-    #[arg(
-        long,
-        value_name = "PASSWORD",
-        env = "SIDEKICK_KEY_PASSWORD",
-        hide_env_values = true,
-        requires = "key"
-    )]
+    #[arg(long, value_name = "PASSWORD", env, hide_env_values = true, requires = "key")]
     pub(super) key_password: Option<Password>,
 
     /// Serve TLS with a self-signed certificate for these hosts, generated at each start; clients can fetch
     /// it from /v1/certificates
-    #[arg(
-        long,
-        value_name = "HOST",
-        env = "SIDEKICK_AUTO_TLS_HOST",
-        value_delimiter = ',',
-        conflicts_with = "cert"
-    )]
+    #[arg(long, value_name = "HOST", env, value_delimiter = ',', conflicts_with = "cert")]
     pub(super) auto_tls_host: Vec<String>,
 
     /// Maximum TLS version, for both clients and servers
-    #[arg(long, value_name = "VERSION", env = "SIDEKICK_TLS_MAX", value_enum, default_value = "1.3")]
+    #[arg(long, value_name = "VERSION", env, value_enum, default_value = "1.3")]
     pub(super) tls_max: MaxTlsVersion,
 
     /// Cache responses in this directory, and revalidate them with the servers on every request
@@ -132,121 +120,103 @@ pub(in crate::command) struct BalanceArgs {
 
     /// Serve fresh cached responses under these prefixes (comma-separated) to any client, without asking a
     /// server or verifying signatures. Use HOST/PATH, or /PATH if clients use an IP address or localhost
-    #[arg(
-        long,
-        value_name = "PREFIX",
-        env = "SIDEKICK_CACHE_PUBLIC_PREFIX",
-        value_delimiter = ',',
-        requires = "cache_tier"
-    )]
+    #[arg(long, value_name = "PREFIX", env, value_delimiter = ',', requires = "cache_tier")]
     pub(super) cache_public_prefix: Vec<PathPrefix>,
 
     /// Cache responses in a bucket of this S3 service, and revalidate them with the servers on every request
     #[arg(
         long,
         value_name = "URL",
-        env = "SIDEKICK_CACHE_ENDPOINT",
+        env,
         group = "cache_tier",
         requires_all = ["cache_bucket", "cache_access_key", "cache_secret_key"]
     )]
     pub(super) cache_endpoint: Option<HttpUrl>,
 
     /// Existing bucket to use as the cache
-    #[arg(long, value_name = "BUCKET", env = "SIDEKICK_CACHE_BUCKET")]
+    #[arg(long, value_name = "BUCKET", env)]
     pub(super) cache_bucket: Option<BucketName>,
 
     /// Access key for the cache service
-    #[arg(long, value_name = "KEY", env = "SIDEKICK_CACHE_ACCESS_KEY")]
+    #[arg(long, value_name = "KEY", env)]
     pub(super) cache_access_key: Option<String>,
 
     /// Secret key for the cache service, from which the encryption key for cached responses is derived.
     /// Prefer SIDEKICK_CACHE_SECRET_KEY, because other users can read command-line arguments
-    #[arg(long, value_name = "KEY", env = "SIDEKICK_CACHE_SECRET_KEY", hide_env_values = true)]
+    #[arg(long, value_name = "KEY", env, hide_env_values = true)]
     pub(super) cache_secret_key: Option<Password>,
 
     /// Encryption key for cached responses, instead of one derived from the secret key: at least 16 bytes,
     /// and the same on all instances that share the bucket
-    #[arg(long, value_name = "KEY", env = "SIDEKICK_CACHE_SEAL_KEY", hide_env_values = true, value_parser = parse_cache_encryption_key)]
+    #[arg(long, value_name = "KEY", env, hide_env_values = true, value_parser = parse_cache_encryption_key)]
     pub(super) cache_seal_key: Option<Password>,
 
     /// Maximum total size of cached responses. The least recently read ones are evicted first [default:
     /// 100GiB in a bucket, 1GiB on disk]
-    #[arg(long, value_name = "SIZE", env = "SIDEKICK_CACHE_CAPACITY", value_parser = parse_size)]
+    #[arg(long, value_name = "SIZE", env, value_parser = parse_size)]
     pub(super) cache_capacity: Option<ByteSize>,
 
     /// Minimum size of a response to cache in the bucket
-    #[arg(long, value_name = "SIZE", env = "SIDEKICK_CACHE_MIN_SIZE", default_value = "1MiB", value_parser = parse_size)]
+    #[arg(long, value_name = "SIZE", env, default_value = "1MiB", value_parser = parse_size)]
     pub(super) cache_min_size: ByteSize,
 
     /// Ignored, and accepted for compatibility. A failing cache store is always probed until it recovers
-    #[arg(long, value_name = "DURATION", env = "SIDEKICK_CACHE_HEALTH_DURATION", hide = true)]
+    #[arg(long, value_name = "DURATION", env, hide = true)]
     pub(super) cache_health_duration: Option<String>,
 
     /// Sign requests for this region (AWS Signature Version 4) with credentials from the AWS environment, so
     /// that clients need no credentials of their own
-    #[arg(long, value_name = "REGION", env = "SIDEKICK_SIGN_REGION", value_parser = parse_region)]
+    #[arg(long, value_name = "REGION", env, value_parser = parse_region)]
     pub(super) sign_region: Option<String>,
 
     /// Do not sign request bodies, even over plain HTTP. This allows bodies larger than 4 MiB
-    #[arg(long, env = "SIDEKICK_SIGN_UNSIGNED_PAYLOAD", requires = "sign_region")]
+    #[arg(long, env, requires = "sign_region")]
     pub(super) sign_unsigned_payload: bool,
 
     /// Host name that S3 clients use as their endpoint, so that BUCKET.NAME keeps its bucket. Can be repeated
-    #[arg(
-        long,
-        env = "SIDEKICK_SIGN_CLIENT_ENDPOINT",
-        value_name = "NAME",
-        value_delimiter = ',',
-        requires = "sign_region"
-    )]
+    #[arg(long, env, value_name = "NAME", value_delimiter = ',', requires = "sign_region")]
     pub(super) sign_client_endpoint: Vec<String>,
 
     /// Log when servers go down or recover
-    #[arg(short, long, env = "SIDEKICK_LOG")]
+    #[arg(short, long, env)]
     pub(super) log: bool,
 
     /// Print a line on standard output for each request (application), each health check (minio), or both
     /// (all)
-    #[arg(short, long, value_name = "WHAT", env = "SIDEKICK_TRACE", value_enum)]
+    #[arg(short, long, value_name = "WHAT", env, value_enum)]
     pub(super) trace: Option<TraceMode>,
 
     /// Print only errors, without the table or --trace output
-    #[arg(short, long, env = "SIDEKICK_QUIET")]
+    #[arg(short, long, env)]
     pub(super) quiet: bool,
 
     /// Write logs and traces as JSON, one object per line
-    #[arg(long, env = "SIDEKICK_JSON")]
+    #[arg(long, env)]
     pub(super) json: bool,
 
     /// Enable debug logging
-    #[arg(long, env = "SIDEKICK_DEBUG")]
+    #[arg(long, env)]
     pub(super) debug: bool,
 
     /// Trace only failures: requests with a status of 400 or above or a truncated response, and failed health
     /// checks
-    #[arg(short, long, env = "SIDEKICK_ERRORS")]
+    #[arg(short, long, env)]
     pub(super) errors: bool,
 
     /// Trace only requests with these statuses (comma-separated). With --errors, a request must match both
-    #[arg(long, value_name = "STATUS", env = "SIDEKICK_STATUS_CODE", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(100..=599))]
+    #[arg(long, value_name = "STATUS", env, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(100..=599))]
     pub(super) status_code: Vec<u16>,
 
     /// Has no effect: there is no Go program to profile
-    #[arg(long, value_name = "ADDRESS", env = "SIDEKICK_PPROF", hide = true)]
+    #[arg(long, value_name = "ADDRESS", env, hide = true)]
     pub(super) pprof: Option<String>,
 
     /// Number of worker threads [default: one per CPU]
-    #[arg(long, value_name = "N", env = "SIDEKICK_THREADS", value_parser = sidecar_core::flags::parse_thread_count)]
+    #[arg(long, value_name = "N", env, value_parser = sidecar_core::flags::parse_thread_count)]
     pub(super) threads: Option<NonZeroUsize>,
 
     /// Address for /live, /ready and /metrics, which `sidecar top` reads [default: a free port on 127.0.0.1]
-    #[arg(
-        long,
-        value_name = "ADDRESS",
-        env = "SIDEKICK_ADMIN_ADDRESS",
-        default_value = "127.0.0.1:0",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "ADDRESS", env, default_value = "127.0.0.1:0", hide_default_value = true)]
     pub(super) admin_address: SocketAddr,
 }
 
@@ -346,20 +316,9 @@ fn parse_cache_encryption_key(text: &str) -> Result<Password, &'static str> {
 }
 
 /// A secret string that is redacted in logs and error messages.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone, derive_more::From)]
+#[debug("Password")]
 pub(super) struct Password(pub(super) String);
-
-impl From<String> for Password {
-    fn from(text: String) -> Self {
-        Self(text)
-    }
-}
-
-impl std::fmt::Debug for Password {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Password")
-    }
-}
 
 /// The load balancing algorithm within a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

@@ -57,7 +57,7 @@ const TCP_ACK: u8 = 0x10;
 #[derive(Debug, Clone)]
 pub(crate) struct Rule {
     family: IpFamily,
-    expressions: NetlinkAttrs,
+    pub(super) expressions: NetlinkAttrs,
 }
 
 /// A property of a packet that is not in its headers.
@@ -255,10 +255,6 @@ impl Rule {
 
     pub(crate) fn reset(self) -> Self {
         self.push("reject", &NetlinkAttrs::new().put_u32(1, NFT_REJECT_TCP_RST))
-    }
-
-    pub(super) fn expressions(&self) -> &NetlinkAttrs {
-        &self.expressions
     }
 
     fn compare_meta(self, operator: u32, meta: Meta) -> Self {

@@ -75,7 +75,7 @@ impl Table {
         for chain in chains {
             batch.add(NFT_MSG_NEWCHAIN, NLM_F_CREATE, family, &chain.encode(table()));
             for rule in &chain.rules {
-                let rule = table().put_str(2, chain.name).put_nested(4, rule.expressions());
+                let rule = table().put_str(2, chain.name).put_nested(4, &rule.expressions);
                 batch.add(NFT_MSG_NEWRULE, NLM_F_CREATE | NLM_F_APPEND, family, &rule);
             }
         }

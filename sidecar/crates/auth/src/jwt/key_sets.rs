@@ -7,7 +7,12 @@ use crds::{
     units::HttpUrl,
 };
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
-use sidecar_base::{housekeeping::HousekeepingTimer, problem::Problem, watched_file, weak_map::WeakMap};
+use sidecar_base::{
+    housekeeping::HousekeepingTimer,
+    problem::Problem,
+    watched_file::{self, WatchedFile},
+    weak_map::WeakMap,
+};
 use sidecar_net::{
     dns::{DnsResolver, SystemDns},
     remote::RemoteEndpoint,
@@ -16,13 +21,14 @@ use sidecar_net::{
 use tokio::{sync::Notify, task::JoinSet, time::Instant};
 
 use super::{
-    source::JwksSource,
+    source::{JwksSource, KeyLocation},
     stats::{self, JwksStatsSnapshot},
 };
 
 /// All key set sources in use. Listeners with the same settings share a source, and clones share the same
 /// state.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("JwksRegistry")]
 pub struct JwksRegistry(Arc<RegistryInner>);
 
 struct RegistryInner {
@@ -59,20 +65,17 @@ impl JwksRegistry {
     }
 
     fn open(&self, settings: &Jwks) -> Result<JwksSource, Problem> {
-        let refresh = settings.refresh.as_std();
-        let fetch_needed = Arc::clone(&self.0.fetch_needed);
-        let source = match (&settings.source.file, &settings.url) {
-            (Some(path), _) => JwksSource::from_file(path, refresh, fetch_needed)
-                .map_err(|problem| problem.with_path_prefix("file"))?,
-            (None, Some(url)) => JwksSource::from_url(
-                self.http_client(url.clone(), settings.tls.as_ref())?.with_proxy(),
-                refresh,
-                fetch_needed,
+        let location = match (&settings.source.file, &settings.url) {
+            (Some(path), _) => KeyLocation::File(
+                WatchedFile::load(path).map_err(|problem| problem.with_path_prefix("file"))?,
             ),
+            (None, Some(url)) => {
+                KeyLocation::Url(self.http_client(url.clone(), settings.tls.as_ref())?.with_proxy())
+            }
             (None, None) => return Err(Problem::new("no key source is configured", "set file or url")),
         };
         self.0.fetch_needed.notify_one();
-        Ok(source)
+        Ok(JwksSource::new(location, settings.refresh.as_std(), Arc::clone(&self.0.fetch_needed)))
     }
 
     /// Creates an HTTP client for `url` that shares this registry's DNS resolver and TLS store.
@@ -136,11 +139,5 @@ impl Collector for JwksRegistry {
             }
         }
         stats::encode(&mut encoder, &snapshots)
-    }
-}
-
-impl fmt::Debug for JwksRegistry {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("JwksRegistry").finish_non_exhaustive()
     }
 }

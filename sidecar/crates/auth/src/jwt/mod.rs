@@ -88,13 +88,6 @@ pub(super) enum TokenError {
     InvalidClaims,
 }
 
-impl TokenError {
-    /// Returns `true` if refetching the key set might make the token valid.
-    pub(super) fn is_unknown_key(self) -> bool {
-        self == Self::UnknownKey
-    }
-}
-
 /// The result of checking a request's token.
 #[derive(Debug)]
 pub(super) enum TokenOutcome {

@@ -2,7 +2,6 @@
 //! periodically, and sooner if a token names an unknown key. A key that the set no longer has is revoked.
 
 use std::{
-    fmt,
     pin::pin,
     sync::{
         Arc,
@@ -12,7 +11,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use http::{HeaderMap, HeaderValue, Method, header};
+use http::{HeaderValue, Method, header};
 use parking_lot::Mutex;
 use sidecar_base::{
     problem::Problem,
@@ -42,6 +41,8 @@ const REFETCH_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_REFETCH_WAITERS: usize = 64;
 
 /// A key set file or URL, and its key set.
+#[derive(derive_more::Debug)]
+#[debug("JwksSource")]
 pub(super) struct JwksSource {
     location: KeyLocation,
     /// The last key set fetched from the URL. Unused for files.
@@ -59,7 +60,7 @@ pub(super) struct JwksSource {
     fetch_needed: Arc<Notify>,
 }
 
-enum KeyLocation {
+pub(super) enum KeyLocation {
     File(WatchedFile<KeySet>),
     Url(RemoteEndpoint),
 }
@@ -77,33 +78,17 @@ struct FetchSchedule {
 }
 
 impl JwksSource {
-    /// Loads a key set file, which must be valid.
-    pub(super) fn from_file(
-        path: &str,
-        refresh_interval: Duration,
-        fetch_needed: Arc<Notify>,
-    ) -> Result<Self, Problem> {
-        let source = Self::new(KeyLocation::File(WatchedFile::load(path)?), refresh_interval, fetch_needed);
-        source.stats.record_success(unix_time_secs());
-        Ok(source)
-    }
-
-    /// Creates a source that is fetched in the background.
-    pub(super) fn from_url(
-        remote: RemoteEndpoint,
-        refresh_interval: Duration,
-        fetch_needed: Arc<Notify>,
-    ) -> Self {
-        Self::new(KeyLocation::Url(remote), refresh_interval, fetch_needed)
-    }
-
-    fn new(location: KeyLocation, refresh_interval: Duration, fetch_needed: Arc<Notify>) -> Self {
+    pub(super) fn new(location: KeyLocation, refresh_interval: Duration, fetch_needed: Arc<Notify>) -> Self {
+        let stats = JwksStats::default();
+        if matches!(location, KeyLocation::File(_)) {
+            stats.record_success(unix_time_secs());
+        }
         Self {
             location,
             fetched_keys: ArcSwapOption::empty(),
             refresh_interval,
             schedule: Mutex::default(),
-            stats: JwksStats::default(),
+            stats,
             refetch_requested: AtomicBool::new(false),
             waiters: AtomicUsize::new(0),
             fetch_finished: Notify::new(),
@@ -169,13 +154,8 @@ impl JwksSource {
     pub(super) async fn fetch(&self) {
         let KeyLocation::Url(remote) = &self.location else { return };
         let accept = HeaderValue::from_static("application/jwk-set+json, application/json");
-        let spec = RequestSpec {
-            method: Method::GET,
-            headers: HeaderMap::from_iter([(header::ACCEPT, accept)]),
-            body: bytes::Bytes::new(),
-            timeout: FETCH_TIMEOUT,
-            max_response_bytes: KeySet::MAX_BYTES as usize,
-        };
+        let mut spec = RequestSpec::new(Method::GET, FETCH_TIMEOUT, KeySet::MAX_BYTES as usize);
+        spec.headers.insert(header::ACCEPT, accept);
         let response = remote.fetch(spec).await;
         let published = response.as_ref().ok().and_then(|bytes| KeySet::usable_keys(bytes));
         let result = response
@@ -257,12 +237,6 @@ struct WaiterGuard<'a>(&'a AtomicUsize);
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl fmt::Debug for JwksSource {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("JwksSource").finish_non_exhaustive()
     }
 }
 

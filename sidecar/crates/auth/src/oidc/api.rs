@@ -28,7 +28,7 @@ const RESERVED_CHARS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').re
 /// Sends requests with the issuer's TLS settings and a set of headers.
 #[derive(Clone)]
 pub(super) struct ApiClient {
-    key_sets: JwksRegistry,
+    pub(super) key_sets: JwksRegistry,
     tls: Option<BackendTls>,
     headers: HeaderMap,
     timeout: Duration,
@@ -39,10 +39,6 @@ impl ApiClient {
     pub(super) fn new(key_sets: JwksRegistry, tls: Option<BackendTls>) -> Self {
         let headers = HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json"))]);
         Self { key_sets, tls, headers, timeout: ISSUER_REQUEST_TIMEOUT, uses_proxy: true }
-    }
-
-    pub(super) fn key_sets(&self) -> &JwksRegistry {
-        &self.key_sets
     }
 
     /// Returns a copy that sends this `Authorization` header. Invalid credentials are omitted, so that the
@@ -104,13 +100,9 @@ impl ApiClient {
 
     async fn send(&self, url: &str, method: Method, body: Bytes) -> Result<Response<Bytes>, IssuerError> {
         let endpoint = self.endpoint(url)?;
-        let spec = RequestSpec {
-            method,
-            headers: self.headers.clone(),
-            body,
-            timeout: self.timeout,
-            max_response_bytes: MAX_RESPONSE_BYTES,
-        };
+        let headers = self.headers.clone();
+        let spec =
+            RequestSpec { headers, body, ..RequestSpec::new(method, self.timeout, MAX_RESPONSE_BYTES) };
         endpoint.send(spec).await.map_err(|error| issuer_failure(format!("{}: {error}", endpoint.url())))
     }
 }

@@ -169,9 +169,9 @@ impl ExtraIssuer {
         if self.validator.get().is_none()
             && last_failure.is_none_or(|time| time.elapsed() >= DISCOVERY_RETRY_DELAY)
         {
-            let api = oidc.issuer.api();
+            let api = &oidc.issuer.api;
             let url = discover_key_set(api, &self.settings.issuer).await;
-            match url.and_then(|url| signature_validator(&oidc.settings, url, api.key_sets())) {
+            match url.and_then(|url| signature_validator(&oidc.settings, url, &api.key_sets)) {
                 Ok(validator) => return Some(self.validator.get_or_init(|| validator)),
                 Err(error) => {
                     tracing::warn!(%error, "failed to locate an issuer's keys; rejecting its bearer tokens")
@@ -216,7 +216,7 @@ fn build_session(
     let claims = apply_claim_mapping(&oidc.settings, claims);
     let mut user = IssuedIdentity { id_token_claims: Some(claims), tokens, ..IssuedIdentity::default() };
     if matches!(issuer, TokenIssuer::Primary) {
-        oidc.issuer.provider().inspect_tokens(&mut user);
+        oidc.issuer.provider.inspect_tokens(&mut user);
     }
     if oidc.settings.oauth2_proxy().is_some() {
         let claims = user.all_claims();

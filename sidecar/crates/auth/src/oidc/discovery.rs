@@ -64,13 +64,9 @@ impl ProviderMetadata {
     }
 
     fn check_issuer(&self, issuer: &HttpUrl) -> Result<(), String> {
-        match self.issuer == issuer.as_str() {
-            true => Ok(()),
-            false => Err(format!(
-                "its discovery document names the issuer {}; set issuer to that value",
-                self.issuer
-            )),
-        }
+        let mismatch =
+            || format!("its discovery document names the issuer {}; set issuer to that value", self.issuer);
+        (self.issuer == issuer.as_str()).ok_or_else(mismatch)
     }
 
     /// Rejects plain HTTP endpoints of an HTTPS issuer, unless `overrides` replaces them.
@@ -127,7 +123,7 @@ pub(super) async fn discover(settings: &Oidc, api: &ApiClient) -> Result<IssuerE
         user_info: user_info.or(document.userinfo_endpoint),
         use_client_secret_post: !(supports_basic && expects_basic),
         sends_iss_parameter: document.authorization_response_iss_parameter_supported,
-        verifier: jwks.map(|url| signature_validator(settings, url, api.key_sets())).transpose()?,
+        verifier: jwks.map(|url| signature_validator(settings, url, &api.key_sets)).transpose()?,
         requires_logout_hint: OnceCell::new(),
     })
 }

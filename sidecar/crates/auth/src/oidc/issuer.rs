@@ -44,8 +44,8 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct IssuerClient {
     settings: Oidc,
-    api: ApiClient,
-    provider: Provider,
+    pub(super) api: ApiClient,
+    pub(super) provider: Provider,
     /// The claims that sessions store. UserInfo is called only if the ID token lacks one.
     session_claims: Vec<String>,
     /// The claims that access depends on. A login survives a UserInfo failure if it has all of them.
@@ -93,14 +93,6 @@ impl IssuerClient {
             login_permits: Semaphore::new(MAX_CONCURRENT_EXCHANGES),
             refresh_permits: Semaphore::new(MAX_CONCURRENT_EXCHANGES),
         })
-    }
-
-    pub(super) fn api(&self) -> &ApiClient {
-        &self.api
-    }
-
-    pub(super) fn provider(&self) -> &Provider {
-        &self.provider
     }
 
     pub(super) fn cached_endpoints(&self) -> Option<Arc<IssuerEndpoints>> {

@@ -113,7 +113,7 @@ pub(super) fn start(
 
 fn authorization_url(oidc: &OidcClient, endpoints: &IssuerEndpoints, attempt: &LoginAttempt) -> String {
     let settings = &oidc.settings;
-    let provider = oidc.issuer.provider();
+    let provider = &oidc.issuer.provider;
     let mut query = Serializer::new(String::new());
     query
         .append_pair("response_type", "code")

@@ -96,13 +96,16 @@ pub(super) const WWW_AUTHENTICATE_CHALLENGE: &str = "Cookie realm=\"sidecar\"";
 
 /// The OIDC clients of all listeners. Listeners with the same settings share a client, and clones share the
 /// same state.
-#[derive(Clone, Default)]
+#[derive(derive_more::Debug, Clone, Default)]
+#[debug("OidcClients")]
 pub struct OidcClients {
     clients: Arc<WeakMap<String, OidcClient>>,
     coordinator: RefreshCoordinator,
 }
 
 /// The OIDC relying party of a listener. Handles logins and sessions.
+#[derive(derive_more::Debug)]
+#[debug("OidcClient({:?})", settings.issuer)]
 pub(super) struct OidcClient {
     settings: Oidc,
     session_policy: SessionPolicy,
@@ -245,18 +248,6 @@ impl Collector for OidcClients {
         let stats: Vec<_> =
             clients.iter().map(|oidc| (oidc.settings.issuer.without_query(), &oidc.stats)).collect();
         stats::encode(&mut encoder, &stats)
-    }
-}
-
-impl fmt::Debug for OidcClients {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("OidcClients").finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for OidcClient {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("OidcClient").field("issuer", &self.settings.issuer).finish_non_exhaustive()
     }
 }
 

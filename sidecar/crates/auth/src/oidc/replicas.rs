@@ -43,9 +43,11 @@ const FAILURE_TTL: Duration = Duration::from_secs(20);
 const MAX_COORDINATED_REFRESHES: usize = 512;
 
 /// Coordinates refreshes through the shared store, if there is one. Clones share the same state.
-#[derive(Clone)]
+#[derive(Clone, educe::Educe)]
+#[educe(Default)]
 pub(super) struct RefreshCoordinator {
     store: Arc<RwLock<Option<Arc<dyn SharedStore>>>>,
+    #[educe(Default = Arc::new(Semaphore::new(MAX_COORDINATED_REFRESHES)))]
     permits: Arc<Semaphore>,
 }
 
@@ -78,12 +80,6 @@ pub(super) enum RefreshRole {
     Follower,
     /// Coordination failed, so each replica refreshes on its own.
     Independent,
-}
-
-impl Default for RefreshCoordinator {
-    fn default() -> Self {
-        Self { store: Arc::default(), permits: Arc::new(Semaphore::new(MAX_COORDINATED_REFRESHES)) }
-    }
 }
 
 impl RefreshCoordinator {

@@ -150,7 +150,7 @@ fn redirect_after(
 }
 
 async fn call_logout_url(oidc: &OidcClient, url: String) {
-    let error = match oidc.issuer.api().get(&url).await {
+    let error = match oidc.issuer.api.get(&url).await {
         Ok(response) if response.status().as_u16() < 400 => return,
         Ok(response) => format!("the server returned {}", response.status()),
         Err(error) => error.to_string(),
@@ -165,7 +165,7 @@ async fn requires_hint(oidc: &OidcClient, endpoints: &IssuerEndpoints) -> bool {
         let Some(url) = &endpoints.end_session else { return false };
         let client_id = encode_component(&oidc.secrets.client_credentials().id);
         let url = append_query(url.as_str(), &format!("client_id={client_id}"));
-        let api = oidc.issuer.api().clone().with_timeout(PROBE_TIMEOUT);
+        let api = oidc.issuer.api.clone().with_timeout(PROBE_TIMEOUT);
         let is_required =
             api.get(&url).await.is_ok_and(|response| response.status() == StatusCode::BAD_REQUEST);
         if is_required {

@@ -9,7 +9,7 @@ use sidecar_net::ListenerEndpoint;
 /// stays in the map until it is removed as many times.
 #[derive(Debug, Default)]
 pub(super) struct ListenerMap {
-    listeners: HashMap<BindKey, Vec<RefCountedListener>>,
+    listeners: HashMap<BindKey, Vec<ListenerEndpoint>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -22,26 +22,18 @@ enum BindKey {
     Path(Address),
 }
 
-#[derive(Debug)]
-struct RefCountedListener {
-    listener: ListenerEndpoint,
-    ref_count: usize,
-}
-
 impl ListenerMap {
     pub(super) fn add(&mut self, listener: &ListenerEndpoint) {
         let entries = self.listeners.entry(BindKey::new(&listener.address, listener.is_udp)).or_default();
-        match entries.iter_mut().find(|entry| entry.listener == *listener) {
-            Some(entry) => entry.ref_count += 1,
-            None => entries.push(RefCountedListener { listener: listener.clone(), ref_count: 1 }),
-        }
+        entries.push(listener.clone());
     }
 
     pub(super) fn remove(&mut self, listener: &ListenerEndpoint) {
         let key = BindKey::new(&listener.address, listener.is_udp);
         let Some(entries) = self.listeners.get_mut(&key) else { return };
-        entries.iter_mut().filter(|entry| entry.listener == *listener).for_each(|entry| entry.ref_count -= 1);
-        entries.retain(|entry| entry.ref_count > 0);
+        if let Some(index) = entries.iter().position(|entry| entry == listener) {
+            entries.remove(index);
+        }
         if entries.is_empty() {
             self.listeners.remove(&key);
         }
@@ -55,7 +47,7 @@ impl ListenerMap {
         is_udp: bool,
     ) -> impl Iterator<Item = &ListenerEndpoint> {
         let entries = self.listeners.get(&BindKey::new(address, is_udp));
-        entries.into_iter().flatten().map(|entry| &entry.listener).filter(|listener| {
+        entries.into_iter().flatten().filter(|listener| {
             #[cfg(test)]
             ADDRESS_COMPARISONS.set(ADDRESS_COMPARISONS.get() + 1);
             listener.is_reachable_at(address)

@@ -1,12 +1,12 @@
 //! The API server client. Thousands of sidecars use one server, so all watches of a sidecar share a single
 //! HTTP/2 connection. kube's default client would open one per watch.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration, vec};
 
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::{
-    client::legacy::connect::HttpConnector,
+    client::legacy::connect::{HttpConnector, dns::Name},
     rt::{TokioExecutor, TokioTimer},
 };
 use kube::{
@@ -14,10 +14,10 @@ use kube::{
     client::{Body, ClientBuilder, ConfigExt},
 };
 use rustls::{ClientConfig, pki_types::ServerName};
-use sidecar_net::dns::{DnsResolver, SystemDns};
-use tower::ServiceBuilder;
+use sidecar_net::dns::{DnsResolver, LookupError, SystemDns};
+use tower::{ServiceBuilder, service_fn, util::BoxCloneSyncService};
 
-use super::{ClusterError, MAX_WATCH_DURATION, resolver::HyperResolver};
+use super::{ClusterError, MAX_WATCH_DURATION};
 
 /// TCP connect timeout. It is short so that a retry can quickly reach another API server if one is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,6 +36,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(MAX_WATCH_DURATION.as_secs() 
 /// An HTTP client that multiplexes all requests over one connection if the server supports HTTP/2.
 pub(super) type HttpClient<B = Body> =
     hyper_util::client::legacy::Client<TimeoutConnector<HttpsConnector<HttpConnector<HyperResolver>>>, B>;
+
+type HyperResolver = BoxCloneSyncService<Name, vec::IntoIter<SocketAddr>, LookupError>;
 
 pub(super) fn connect(config: Config) -> Result<Client, ClusterError> {
     connect_with_dns(Arc::new(SystemDns::default()), config)
@@ -70,7 +72,7 @@ fn build_http_client<B: hyper::body::Body<Data: Send> + Send>(
     tls: ClientConfig,
     server_name: Option<ServerName<'static>>,
 ) -> HttpClient<B> {
-    let mut tcp_connector = HttpConnector::new_with_resolver(HyperResolver(dns));
+    let mut tcp_connector = HttpConnector::new_with_resolver(hyper_resolver(dns));
     tcp_connector.enforce_http(false);
     tcp_connector.set_nodelay(true);
     tcp_connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -87,6 +89,18 @@ fn build_http_client<B: hyper::body::Body<Data: Send> + Send>(
         .http2_keep_alive_interval(PING_INTERVAL)
         .http2_keep_alive_timeout(PING_TIMEOUT)
         .build(connector)
+}
+
+/// Adapts the sidecar's DNS resolver for hyper, which replaces the port. `getaddrinfo` cannot be used, because it
+/// resolves the names of redirected Services to the sidecar itself.
+fn hyper_resolver(dns: Arc<dyn DnsResolver>) -> HyperResolver {
+    HyperResolver::new(service_fn(move |name: Name| {
+        let dns = Arc::clone(&dns);
+        async move {
+            let addresses = dns.lookup(name.as_str(), &[]).await?.addresses;
+            Ok(addresses.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect::<Vec<_>>().into_iter())
+        }
+    }))
 }
 
 #[cfg(test)]

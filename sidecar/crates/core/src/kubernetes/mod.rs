@@ -7,7 +7,6 @@
 mod client;
 mod lookup_stream;
 mod relay;
-mod resolver;
 
 use std::{collections::HashMap, fmt::Debug, ops::Range, pin::Pin, sync::Arc, time::Duration};
 

@@ -1,13 +1,13 @@
 //! Health-check passwords. The file is read for every check, so a rotated password applies to the next one.
 //! Passwords are never displayed.
 
-use std::fmt;
-
 use sidecar_base::{problem::Problem, watched_file};
 
 const MAX_PASSWORD_FILE_BYTES: u64 = 4 << 10;
 
 /// The password with which a health check logs in. Its `Debug` output is redacted.
+#[derive(derive_more::Debug)]
+#[debug("Password(***)")]
 pub struct Password(Vec<u8>);
 
 impl Password {
@@ -38,12 +38,6 @@ impl Password {
 
     pub(super) fn as_bytes(&self) -> &[u8] {
         &self.0
-    }
-}
-
-impl fmt::Debug for Password {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Password(***)")
     }
 }
 

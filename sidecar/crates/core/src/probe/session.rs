@@ -27,7 +27,9 @@ pub(super) trait ProbeSession {
     fn receive(&mut self, received: &mut BytesMut) -> Result<SessionStep, ProbeError>;
 
     /// Returns the message to send before disconnecting from a healthy server.
-    fn closing_message(&self) -> BytesMut;
+    fn closing_message(&self) -> BytesMut {
+        BytesMut::new()
+    }
 }
 
 /// Runs a session to completion. The caller must apply a timeout.

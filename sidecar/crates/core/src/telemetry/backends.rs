@@ -132,37 +132,31 @@ macro_rules! health_metrics {
     }};
 }
 
+impl<D> BackendMetric<D> {
+    pub const fn new(metric: &'static Metric, value: fn(&Backend<D>) -> Option<MetricValue>) -> Self {
+        Self { metric, value }
+    }
+}
+
 impl HealthMetrics {
     fn backend_metrics<D>(&'static self) -> [BackendMetric<D>; 6] {
         [
-            BackendMetric {
-                metric: &self.up,
-                value: |backend| match backend.health() {
-                    HealthStatus::Unknown | HealthStatus::Pending | HealthStatus::Denied { .. } => None,
-                    HealthStatus::Up => Some(MetricValue::Count(1)),
-                    HealthStatus::Down(_) => Some(MetricValue::Count(0)),
-                },
-            },
-            BackendMetric {
-                metric: &self.ejections,
-                value: |backend| Some(MetricValue::Count(backend.ejection_count())),
-            },
-            BackendMetric {
-                metric: &self.ejected,
-                value: |backend| Some(MetricValue::Count(u64::from(backend.is_ejected()))),
-            },
-            BackendMetric {
-                metric: &self.weight,
-                value: |backend| Some(MetricValue::Count(u64::from(backend.weight()))),
-            },
-            BackendMetric {
-                metric: &self.downtime,
-                value: |backend| Some(MetricValue::Real(backend.downtime().as_secs_f64())),
-            },
-            BackendMetric {
-                metric: &self.last_downtime,
-                value: |backend| backend.last_downtime().map(|time| MetricValue::Real(time.as_secs_f64())),
-            },
+            BackendMetric::new(&self.up, |backend| match backend.health() {
+                HealthStatus::Unknown | HealthStatus::Pending | HealthStatus::Denied { .. } => None,
+                HealthStatus::Up => Some(MetricValue::Count(1)),
+                HealthStatus::Down(_) => Some(MetricValue::Count(0)),
+            }),
+            BackendMetric::new(&self.ejections, |backend| Some(MetricValue::Count(backend.ejection_count()))),
+            BackendMetric::new(&self.ejected, |backend| {
+                Some(MetricValue::Count(u64::from(backend.is_ejected())))
+            }),
+            BackendMetric::new(&self.weight, |backend| Some(MetricValue::Count(u64::from(backend.weight())))),
+            BackendMetric::new(&self.downtime, |backend| {
+                Some(MetricValue::Real(backend.downtime().as_secs_f64()))
+            }),
+            BackendMetric::new(&self.last_downtime, |backend| {
+                backend.last_downtime().map(|time| MetricValue::Real(time.as_secs_f64()))
+            }),
         ]
     }
 

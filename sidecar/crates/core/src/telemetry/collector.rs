@@ -21,13 +21,10 @@ pub trait ListenerSeries: Sized + Send + Sync + 'static {
 }
 
 /// Collects the metrics of all listeners of one protocol.
+#[derive(derive_more::Debug, educe::Educe)]
+#[educe(Default)]
+#[debug("ListenerCollector")]
 pub struct ListenerCollector<L>(Mutex<Vec<Weak<L>>>);
-
-impl<L> Default for ListenerCollector<L> {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
 
 impl<L: ListenerSeries> ListenerCollector<L> {
     /// Creates a collector and adds it to `registry`.
@@ -57,12 +54,6 @@ impl<L: ListenerSeries> ListenerCollector<L> {
 impl<L: ListenerSeries> Collector for ListenerCollector<L> {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         L::encode(&mut encoder, &self.exported_listeners())
-    }
-}
-
-impl<L> fmt::Debug for ListenerCollector<L> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("ListenerCollector").finish_non_exhaustive()
     }
 }
 

@@ -4,7 +4,7 @@
 //! Requests never wait for the exporter: while the collector is slow or down, spans are dropped and counted.
 //! When the last listener that uses an exporter is dropped, the remaining spans are sent without retries.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use crds::config::TraceExport;
@@ -49,7 +49,8 @@ const MAX_HEADERS_FILE_BYTES: u64 = 64 * 1024;
 const MAX_HEADERS: usize = 32;
 
 /// The active span exporters. Listeners with the same settings share one exporter. Clones share state.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("SpanExporters")]
 pub struct SpanExporters(Arc<ExportersInner>);
 
 struct ExportersInner {
@@ -224,11 +225,9 @@ impl ExportTask {
             self.settings.headers.path.as_deref().map(read_headers_file).transpose()?.unwrap_or_default();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
         let spec = RequestSpec {
-            method: Method::POST,
             headers,
             body,
-            timeout: EXPORT_TIMEOUT,
-            max_response_bytes: MAX_RESPONSE_BYTES,
+            ..RequestSpec::new(Method::POST, EXPORT_TIMEOUT, MAX_RESPONSE_BYTES)
         };
         Ok(self.collector.fetch(spec).await?)
     }
@@ -323,12 +322,6 @@ fn parse_header_line(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
     let mut value = HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?;
     value.set_sensitive(true);
     Some((name, value))
-}
-
-impl fmt::Debug for SpanExporters {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("SpanExporters").finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]

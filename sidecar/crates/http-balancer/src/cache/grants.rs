@@ -15,7 +15,7 @@ use std::{
 
 use quick_cache::{Weighter, sync::Cache as Map};
 use sidecar_core::balance::stable_hash;
-use sidecar_http_types::message::{Method, RequestHead, ResponseHead};
+use sidecar_http_types::message::{Method, RequestHead, ResponseHead, parse_header_lines};
 use sidecar_net::tls::CertificateNames;
 use sidecar_s3_cache::CacheKey;
 
@@ -132,9 +132,7 @@ impl Grants {
         let mut hasher = self.hasher.build_hasher();
         let peer = peer.map(|peer| (&peer.subject, &peer.uris, &peer.dns_names));
         (salt.0, peer, principal, request.host(), request.path()).hash(&mut hasher);
-        let added = added_lines.split(|byte| *byte == b'\n').filter_map(|line| {
-            memchr::memchr(b':', line).map(|colon| (&line[..colon], line[colon + 1..].trim_ascii()))
-        });
+        let added = parse_header_lines(added_lines);
         let is_replaced = |name: &[u8]| principal.is_some() && is_one_of(name, &SIGNATURE_HEADERS);
         for (name, value) in request.fields.end_to_end().filter(|(name, _)| !is_replaced(name)).chain(added) {
             if name.eq_ignore_ascii_case(b"authorization") {

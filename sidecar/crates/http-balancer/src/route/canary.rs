@@ -1,7 +1,6 @@
 //! Detects a canary that fails more often than the other sites of its route, and withdraws it for a while.
 
 use std::{
-    ops::Add,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -33,7 +32,7 @@ struct WindowCounts {
     failed: AtomicU64,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, derive_more::Add)]
 pub(super) struct RequestCounts {
     pub(super) total: u64,
     pub(super) failed: u64,
@@ -71,14 +70,6 @@ impl RecentRequests {
                 failed: slot.failed.load(Ordering::Relaxed),
             }
         })
-    }
-}
-
-impl Add for RequestCounts {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self { total: self.total + other.total, failed: self.failed + other.failed }
     }
 }
 

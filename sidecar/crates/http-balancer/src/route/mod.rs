@@ -98,7 +98,7 @@ pub(super) struct Route {
     site_errors: Vec<Option<String>>,
     session_policy: Option<SessionPolicy>,
     timeouts: RouteTimeouts,
-    retry: RetryPolicy,
+    pub(super) retry: RetryPolicy,
     counters: Arc<RouteCounters>,
 }
 
@@ -410,10 +410,6 @@ impl Route {
             (timeouts.always_retry_slow_responses, timeouts.fail_on_first_byte_timeout) = (true, true);
         }
         timeouts
-    }
-
-    pub(super) fn retry_policy(&self) -> &RetryPolicy {
-        &self.retry
     }
 
     /// Returns the time allowed for one attempt, up to the end of its response.

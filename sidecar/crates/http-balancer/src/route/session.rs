@@ -7,7 +7,7 @@
 //! Cookie stores ignore ports, and routes may share a cookie's name. A cookie therefore holds a list of tokens,
 //! newest first, so that starting a session on one route does not end the session on another.
 
-use std::{fmt, iter, time::Duration};
+use std::{iter, time::Duration};
 
 use crds::config::{
     CookieLifetimeType, HttpRoute, PathMatchType, RouteMatch, SessionPersistence, SessionPersistenceType,
@@ -38,7 +38,8 @@ pub(super) struct Session {
     pub(super) backend_id: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{site:x}.{address:x}.{started_at:x}.{entry:x}")]
 struct SessionToken {
     site: u64,
     address: u64,
@@ -175,12 +176,6 @@ impl SessionToken {
     fn names(&self, backend: &Backend<BackendCounters>) -> bool {
         stable_hash(backend.address_label.as_bytes()) == self.address
             && SiteId::from_name(&backend.site).as_u64() == self.site
-    }
-}
-
-impl fmt::Display for SessionToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}.{:x}.{:x}.{:x}", self.site, self.address, self.started_at, self.entry)
     }
 }
 

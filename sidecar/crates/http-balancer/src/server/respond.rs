@@ -525,7 +525,7 @@ fn build_upstream_request<'a>(
         resume: None,
         site: routed.site,
         at_most_once,
-        retry_policy: routed.route.map_or(&filters.retry, Route::retry_policy),
+        retry_policy: routed.route.map_or(&filters.retry, |route| &route.retry),
         signers: filters.signers(),
         caller,
     }

@@ -14,7 +14,7 @@ mod sigv4;
 
 use std::{
     borrow::Cow,
-    env, fmt,
+    env,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
@@ -65,17 +65,12 @@ const CLOCK_SKEW_THRESHOLD_SECS: i64 = 60;
 const VPC_LATTICE: &str = "vpc-lattice-svcs";
 
 /// Services shared by the signers of all listeners.
-#[derive(Clone, Default)]
+#[derive(derive_more::Debug, Clone, Default)]
+#[debug("SigningServices")]
 pub struct SigningServices {
     pub credentials: Arc<CredentialsEndpoint>,
     /// Resolves the endpoints of other regions.
     pub dns: Arc<SystemDns>,
-}
-
-impl fmt::Debug for SigningServices {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SigningServices").finish_non_exhaustive()
-    }
 }
 
 /// The signers of a listener, by site name.

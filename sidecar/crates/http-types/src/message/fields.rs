@@ -23,7 +23,7 @@ pub struct HeaderFields {
     /// The field names that `Connection` lists, excluding its keywords. At most [`MAX_CONNECTION_OPTIONS`].
     connection_options: Vec<Range<u32>>,
     /// Whether `Connection` lists any field name, even one that it is not allowed to remove.
-    has_connection_options: bool,
+    pub(super) has_connection_options: bool,
     /// End of the last field's line.
     end_offset: u32,
     /// Whether the lines deviate from the grammar and must be reserialized instead of copied.
@@ -261,11 +261,6 @@ impl HeaderFields {
                 .values_by_kind(kind)
                 .flat_map(|value| value.split(|byte| *byte == b','))
                 .any(|token| token.trim_ascii().eq_ignore_ascii_case(member.as_bytes()))
-    }
-
-    /// Returns `true` if `Connection` asks the next hop to remove any field.
-    pub(super) fn has_connection_options(&self) -> bool {
-        self.has_connection_options
     }
 
     /// Returns the names of the connection-specific fields that HTTP/2 forbids.

@@ -305,7 +305,7 @@ impl RequestHead {
     /// Returns `false` if [`Self::preserve_connection`] would certainly have no effect.
     #[inline]
     pub fn has_connection_to_preserve(&self) -> bool {
-        self.version == Version::Http10 || !self.keep_alive || self.fields.has_connection_options()
+        self.version == Version::Http10 || !self.keep_alive || self.fields.has_connection_options
     }
 
     /// Lets the application see the client's HTTP/1.0, and its wish to close the connection.
@@ -543,7 +543,7 @@ impl RequestHead {
         let keep = |kind: ProxyHeader, name: &[u8]| match kind {
             // `Upgrade` is written separately below.
             ProxyHeader::Upgrade => false,
-            ProxyHeader::Connection => !self.fields.has_connection_options() && covers(name),
+            ProxyHeader::Connection => !self.fields.has_connection_options && covers(name),
             _ => covers(name),
         };
         self.fields.write_end_to_end(out, omit, keep);

@@ -3,7 +3,7 @@
 mod rejection;
 mod s3_refusal;
 
-use std::{fmt::Write as _, io::Write as _};
+use std::io::Write as _;
 
 use http::StatusCode;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -60,10 +60,8 @@ impl LocalReply {
         body.push_str("</Resource></Error>\n");
         Self {
             status: StatusCode::BAD_GATEWAY,
-            content_type: XML_CONTENT_TYPE,
             retry_after: Some(BACKEND_DOWN_RETRY_AFTER_SECS),
-            extra_headers: String::new(),
-            body,
+            ..Self::ok(XML_CONTENT_TYPE, body)
         }
     }
 }
@@ -127,10 +125,7 @@ pub fn escape_xml(text: &str, out: &mut String) {
             '>' => out.push_str("&gt;"),
             '"' => out.push_str("&quot;"),
             '\'' => out.push_str("&apos;"),
-            '\r' => {
-                // Writing to a String cannot fail.
-                let _ = write!(out, "&#13;");
-            }
+            '\r' => out.push_str("&#13;"),
             '\t' | '\n' => out.push(character),
             '\0'..' ' | '\u{fffe}' | '\u{ffff}' => out.push('\u{fffd}'),
             _ => out.push(character),

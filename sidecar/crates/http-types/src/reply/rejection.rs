@@ -79,63 +79,25 @@ pub enum Rejection {
     Overloaded,
 }
 
-/// The category of a rejection, as reported in the access log and in metrics.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RejectionCause {
-    BadRequest,
-    BodyTooLarge,
-    RateLimited,
-    Unauthorized,
-    Forbidden,
-    KeysUnavailable,
-    NoBackend,
-    BackendsFull,
-    BackendsFailed,
-    TimedOut,
-    NotCached,
-    NoRoute,
-    InvalidRoute,
-    AuthUnavailable,
-    Overloaded,
-}
-
-impl RejectionCause {
-    pub const ALL: [Self; 15] = [
-        Self::BadRequest,
-        Self::BodyTooLarge,
-        Self::RateLimited,
-        Self::Unauthorized,
-        Self::Forbidden,
-        Self::KeysUnavailable,
-        Self::NoBackend,
-        Self::BackendsFull,
-        Self::BackendsFailed,
-        Self::TimedOut,
-        Self::NotCached,
-        Self::NoRoute,
-        Self::InvalidRoute,
-        Self::AuthUnavailable,
-        Self::Overloaded,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::BadRequest => "BadRequest",
-            Self::BodyTooLarge => "BodyTooLarge",
-            Self::RateLimited => "RateLimited",
-            Self::Unauthorized => "Unauthorized",
-            Self::Forbidden => "Forbidden",
-            Self::KeysUnavailable => "NoKeys",
-            Self::NoBackend => "NoBackend",
-            Self::BackendsFull => "BackendsFull",
-            Self::BackendsFailed => "BackendsFailed",
-            Self::TimedOut => "TimedOut",
-            Self::NotCached => "NotCached",
-            Self::NoRoute => "NoRoute",
-            Self::InvalidRoute => "InvalidRoute",
-            Self::AuthUnavailable => "Undecided",
-            Self::Overloaded => "Overloaded",
-        }
+crds::named_enum! {
+    /// The category of a rejection, as reported in the access log and in metrics.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum RejectionCause {
+        BadRequest,
+        BodyTooLarge,
+        RateLimited,
+        Unauthorized,
+        Forbidden,
+        KeysUnavailable = "NoKeys",
+        NoBackend,
+        BackendsFull,
+        BackendsFailed,
+        TimedOut,
+        NotCached,
+        NoRoute,
+        InvalidRoute,
+        AuthUnavailable,
+        Overloaded,
     }
 }
 
@@ -240,13 +202,8 @@ impl Rejection {
             Self::Forbidden { has_token: true } => INSUFFICIENT_SCOPE_HEADER.to_owned(),
             _ => String::new(),
         };
-        LocalReply {
-            status: self.status(),
-            content_type: TEXT_CONTENT_TYPE,
-            retry_after,
-            extra_headers,
-            body,
-        }
+        let status = self.status();
+        LocalReply { status, content_type: TEXT_CONTENT_TYPE, retry_after, extra_headers, body }
     }
 }
 

@@ -35,7 +35,7 @@ impl ParserState {
 }
 
 /// A frame payload that is consumed incrementally.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct IncrementalPayload {
     /// The receiving stream, or `None` if the payload is discarded.
     stream: Option<StreamId>,
@@ -173,13 +173,8 @@ impl Connection {
     /// Starts streaming the payload of a DATA frame or a frame of unknown type.
     fn begin_incremental_payload(&mut self, header: FrameHeader) -> Result<Option<Event<'static>>, Error> {
         self.check_frame_order(header)?;
-        let mut payload = IncrementalPayload {
-            stream: None,
-            remaining_bytes: header.length,
-            padding: 0,
-            expects_pad_length: false,
-            end_stream: false,
-        };
+        let mut payload =
+            IncrementalPayload { remaining_bytes: header.length, ..IncrementalPayload::default() };
         if header.kind == frame::DATA {
             payload.expects_pad_length = header.has_flag(frame::PADDED);
             if payload.expects_pad_length && payload.remaining_bytes == 0 {
@@ -280,19 +275,11 @@ impl Connection {
         }
         let expected = self.parser.header_block.as_ref().map(|block| block.stream);
         let continued_stream = (header.kind == frame::CONTINUATION).then_some(header.stream);
-        if expected == continued_stream {
-            Ok(())
-        } else {
-            Err(Error::protocol("missing or unexpected CONTINUATION frame"))
-        }
+        (expected == continued_stream).ok_or(Error::protocol("missing or unexpected CONTINUATION frame"))
     }
 
     pub(super) fn check_control_frame_rate_limit(&mut self) -> Result<(), Error> {
-        if self.control_frame_rate_limiter.try_consume(self.now) {
-            Ok(())
-        } else {
-            Err(PeerLimit::ControlFrames.into())
-        }
+        self.control_frame_rate_limiter.try_consume(self.now).ok_or_else(|| PeerLimit::ControlFrames.into())
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
 /// cannot use the part of the window that is held back, which lowers its throughput.
 const MAX_PENDING_WINDOW_INCREMENT: u32 = 128 * 1024;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RecvFlow {
     /// Bytes received since the last connection-level WINDOW_UPDATE.
     unacked_bytes: u32,
@@ -42,15 +42,7 @@ pub(super) struct RecvFlow {
 
 impl RecvFlow {
     pub(super) fn new(settings: &Settings) -> Self {
-        Self {
-            unacked_bytes: 0,
-            stream_window: settings.initial_stream_window,
-            buffered_bytes: 0,
-            total_window_growth: 0,
-            buffered_bytes_at_last_window_resize: 0,
-            min_round_trip: None,
-            round_trip_probe: None,
-        }
+        Self { stream_window: settings.initial_stream_window, ..Self::default() }
     }
 
     pub(super) fn record_round_trip(&mut self, time: Micros) {

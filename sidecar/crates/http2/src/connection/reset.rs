@@ -100,10 +100,6 @@ impl Connection {
     }
 
     pub(super) fn check_stream_reset_rate_limit(&mut self) -> Result<(), Error> {
-        if self.stream_reset_rate_limiter.try_consume(self.now) {
-            Ok(())
-        } else {
-            Err(PeerLimit::Resets.into())
-        }
+        self.stream_reset_rate_limiter.try_consume(self.now).ok_or_else(|| PeerLimit::Resets.into())
     }
 }

@@ -34,7 +34,7 @@ const MIN_LONG_SEND_QUEUE: usize = 32;
 /// streams.
 const STREAMS_PER_RATE_LIMIT_TOKEN: usize = 16;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SendFlow {
     window: i64,
     max_queued_data: usize,
@@ -56,16 +56,7 @@ pub(super) struct SendFlow {
 
 impl SendFlow {
     pub(super) fn new() -> Self {
-        Self {
-            window: i64::from(INITIAL_WINDOW),
-            max_queued_data: MAX_QUEUED_DATA_BYTES,
-            batch: 0,
-            prioritized_bytes: 0,
-            queue: VecDeque::new(),
-            streams_with_reserved_capacity: 0,
-            reserved_bytes: 0,
-            window_updates_exempt_from_rate_limit: 0,
-        }
+        Self { window: i64::from(INITIAL_WINDOW), max_queued_data: MAX_QUEUED_DATA_BYTES, ..Self::default() }
     }
 
     pub(super) fn has_queued_streams(&self) -> bool {

@@ -53,7 +53,7 @@ impl<'a> From<&'a DecodedHead> for PseudoHeaders<'a> {
             authority: head.authority(),
             path: head.path(),
             protocol: head.protocol(),
-            never_indexed: head.has_never_indexed_pseudo_header(),
+            never_indexed: head.has_never_indexed_pseudo_header,
         }
     }
 }

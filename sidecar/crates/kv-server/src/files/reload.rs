@@ -2,12 +2,11 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
-use bytes::Bytes;
 use crds::{
     config::{BackendTls, Reload, ReloadAction, ReloadMethod},
     units::Duration,
 };
-use http::{HeaderMap, Method};
+use http::Method;
 use sidecar_base::problem::Problem;
 use sidecar_net::{
     dns::DnsResolver,
@@ -95,13 +94,7 @@ impl ReloadNotification {
     pub(super) async fn send(&self) -> Result<(), ReloadError> {
         match self {
             Self::Request(remote, method, limit) => {
-                let spec = RequestSpec {
-                    method: method.clone(),
-                    headers: HeaderMap::new(),
-                    body: Bytes::new(),
-                    timeout: limit.as_std(),
-                    max_response_bytes: MAX_RESPONSE_BYTES,
-                };
+                let spec = RequestSpec::new(method.clone(), limit.as_std(), MAX_RESPONSE_BYTES);
                 let url = || remote.url().to_owned();
                 match remote.fetch(spec).await {
                     // The status indicated success, so errors in the body do not matter.

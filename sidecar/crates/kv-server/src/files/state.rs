@@ -52,6 +52,8 @@ crds::metrics! {
 }
 
 /// A configured file and its current state.
+#[derive(derive_more::Debug)]
+#[debug("ManagedFile({target:?}, {config:?})")]
 pub(super) struct ManagedFile {
     pub(super) target: TargetDirectory,
     pub(super) config: FileItem,
@@ -200,15 +202,5 @@ impl Collector for TrackedFiles {
             series::encode_family(&mut encoder, metric, series)?;
         }
         Ok(())
-    }
-}
-
-impl fmt::Debug for ManagedFile {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_struct("ManagedFile")
-            .field("place", &self.target)
-            .field("item", &self.config)
-            .finish_non_exhaustive()
     }
 }

@@ -85,7 +85,10 @@ impl From<&InstallError> for Problem {
 
 /// Schedules the restore of an externally modified file: immediately at first, then with exponential backoff
 /// while the modifications continue.
+#[derive(educe::Educe)]
+#[educe(Default)]
 struct RestoreBackoff {
+    #[educe(Default = RETRY_DELAY)]
     delay: Duration,
     last_restore: Option<Instant>,
     next_restore: Option<Instant>,
@@ -190,12 +193,6 @@ pub(super) async fn sync_file(
             }
         };
         (retry_content, retry_at) = (syncer.apply_content(content).await, Instant::now() + RETRY_DELAY);
-    }
-}
-
-impl Default for RestoreBackoff {
-    fn default() -> Self {
-        Self { delay: RETRY_DELAY, last_restore: None, next_restore: None }
     }
 }
 

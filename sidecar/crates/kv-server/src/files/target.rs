@@ -4,7 +4,6 @@
 use std::{
     collections::HashSet,
     ffi::OsStr,
-    fmt,
     fs::{self, File},
     io::{self, Read, Write},
     path::{Path, PathBuf},
@@ -32,7 +31,8 @@ pub(super) struct ExistingFile {
 
 /// A directory identified by its path. It is reopened for every operation, because it may be mounted late or
 /// recreated.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{}", _0.display())]
 pub(super) struct TargetDirectory(PathBuf);
 
 impl TargetDirectory {
@@ -174,12 +174,6 @@ impl TargetDirectory {
             }
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for TargetDirectory {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.display().fmt(formatter)
     }
 }
 

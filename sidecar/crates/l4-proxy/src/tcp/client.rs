@@ -30,7 +30,7 @@ const DECLINED_SSL_REQUEST_EXCHANGE_SIZES: (u64, u64) = (INITIAL_HEADER_LEN as u
 
 /// Serves a connection until it closes.
 pub(super) async fn serve(worker: Rc<TcpWorker>, mut accepted: AcceptedConnection) {
-    if accepted.permit().check_overload() {
+    if accepted.permit.check_overload() {
         outcome::record_failure(&worker, &mut TriedBackends::default(), FailureCause::Overloaded, false);
         return accepted.reset();
     }

@@ -119,7 +119,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         }
         loop {
             let first = self.wait_for_backend(client).await;
-            self.tried.has_client_left = client.has_disconnected();
+            self.tried.has_client_left = client.has_disconnected;
             let first = first
                 .map_err(|cause| if self.tried.attempts == 0 { cause } else { FailureCause::Connect })?;
             if let Some(connection) = self.race(first).await {

@@ -165,10 +165,6 @@ impl TcpListener {
         self.socket.feeder()
     }
 
-    pub fn name(&self) -> &str {
-        self.socket.name()
-    }
-
     /// Returns the bound address, with the actual port if port 0 was configured.
     pub fn address(&self) -> &Address {
         self.socket.address()

@@ -76,26 +76,19 @@ pub(crate) fn metric_group() -> MetricGroup {
 }
 
 static BACKEND_METRICS: [BackendMetric<BackendCounters>; 5] = [
-    BackendMetric {
-        metric: &descriptors::BACKEND_CONNECTIONS_OPENED,
-        value: |backend| counter_value(&backend.metrics.connections_opened),
-    },
-    BackendMetric {
-        metric: &descriptors::CONNECT_FAILURES,
-        value: |backend| counter_value(&backend.metrics.connect_failures),
-    },
-    BackendMetric {
-        metric: &descriptors::SENT_BYTES,
-        value: |backend| counter_value(&backend.metrics.sent_bytes),
-    },
-    BackendMetric {
-        metric: &descriptors::RECEIVED_BYTES,
-        value: |backend| counter_value(&backend.metrics.received_bytes),
-    },
-    BackendMetric {
-        metric: &descriptors::BACKEND_CONNECTIONS,
-        value: |backend| Some(MetricValue::Count(backend.in_flight() as u64)),
-    },
+    BackendMetric::new(&descriptors::BACKEND_CONNECTIONS_OPENED, |backend| {
+        counter_value(&backend.metrics.connections_opened)
+    }),
+    BackendMetric::new(&descriptors::CONNECT_FAILURES, |backend| {
+        counter_value(&backend.metrics.connect_failures)
+    }),
+    BackendMetric::new(&descriptors::SENT_BYTES, |backend| counter_value(&backend.metrics.sent_bytes)),
+    BackendMetric::new(&descriptors::RECEIVED_BYTES, |backend| {
+        counter_value(&backend.metrics.received_bytes)
+    }),
+    BackendMetric::new(&descriptors::BACKEND_CONNECTIONS, |backend| {
+        Some(MetricValue::Count(backend.in_flight() as u64))
+    }),
 ];
 
 impl ListenerSeries for ListenerMetrics {

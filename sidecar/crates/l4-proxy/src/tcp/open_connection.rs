@@ -6,10 +6,13 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::counters::FailureCause;
 
+#[derive(educe::Educe)]
+#[educe(Default)]
 pub(super) struct OpenConnection {
     /// The ID of the connection's backend.
     pub(super) backend_id: u64,
     /// When data was last transferred.
+    #[educe(Default = Cell::new(Instant::now()))]
     pub(super) last_active: Cell<Instant>,
     /// Whether the client probably expects a response: it sent data last, or one side has reached EOF. This
     /// is a heuristic, since the protocol is unknown.
@@ -25,15 +28,7 @@ pub(super) struct OpenConnection {
 
 impl OpenConnection {
     pub(super) fn new(backend_id: u64) -> Self {
-        Self {
-            backend_id,
-            last_active: Cell::new(Instant::now()),
-            awaiting_response: Cell::new(false),
-            write_blocked: Cell::new(false),
-            close_cause: Cell::new(None),
-            close_requested_at: Cell::new(None),
-            close_notify: Notify::new(),
-        }
+        Self { backend_id, ..Self::default() }
     }
 
     /// Returns `true` if no response is outstanding, neither socket is blocked, and the connection has been

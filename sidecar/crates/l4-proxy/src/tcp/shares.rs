@@ -18,7 +18,8 @@ pub(super) struct BackendLoad {
 /// Tracks the progress of rebalancing toward newly added backends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RebalancePlan {
-    new_backends: HashSet<u64>,
+    /// The IDs of the newly added backends toward which this plan shifts connections.
+    pub(super) new_backends: HashSet<u64>,
     /// Connections across all backends when the plan was created.
     initial_connections: usize,
     /// Connections on the new backends when the plan was created.
@@ -39,11 +40,6 @@ impl RebalancePlan {
             initial_connections_on_new_backends: initial_on_new,
             closed_connections: 0,
         }
-    }
-
-    /// Returns the IDs of the newly added backends toward which this plan shifts connections.
-    pub(super) fn new_backends(&self) -> &HashSet<u64> {
-        &self.new_backends
     }
 
     /// Returns how many connections to close on each backend, up to `batch_size` in total. The most

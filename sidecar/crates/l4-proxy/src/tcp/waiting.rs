@@ -10,7 +10,8 @@ pub(super) struct WaitingClient<'a> {
     has_sent_data: bool,
     /// Whether the client is in a handshake, in which it must send more data after the server responds.
     in_handshake: bool,
-    has_disconnected: bool,
+    /// Returns `true` once [`Self::wait_for_disconnect`] has completed.
+    pub(super) has_disconnected: bool,
 }
 
 impl<'a> WaitingClient<'a> {
@@ -19,11 +20,6 @@ impl<'a> WaitingClient<'a> {
         let in_handshake =
             speaks_postgres || startup.requests_tls || BufferedHello::looks_like_tls(&startup.bytes);
         Self { stream, has_sent_data: has_sent, in_handshake, has_disconnected: false }
-    }
-
-    /// Returns `true` once [`Self::wait_for_disconnect`] has completed.
-    pub(super) fn has_disconnected(&self) -> bool {
-        self.has_disconnected
     }
 
     /// Completes when the client disconnects. A connection error always counts as a disconnect. EOF only

@@ -135,10 +135,6 @@ impl UdpListener {
         })
     }
 
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
     /// Returns the bound address, with the actual port if port 0 was configured.
     pub fn address(&self) -> &Address {
         &self.address

@@ -29,58 +29,30 @@ use tokio::sync::watch;
 use super::{descriptors, send::SendStats, session_limit::SessionLimit};
 use crate::labels::{encode_sites, labeled_backends};
 
-/// Why a datagram was dropped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DropCause {
-    /// No healthy backend is available.
-    NoBackend,
-    /// The session limit is reached and no session can be evicted.
-    SessionLimitReached,
-    /// The process or the kernel could not allocate a socket for the session.
-    NoSocket,
-    /// The listener is draining and the client has no session.
-    Draining,
-    /// The backend or the client is unreachable.
-    Unreachable,
-    /// The send buffer is full, because the network cannot keep up.
-    SendBufferFull,
-    /// The receive buffer of a session's socket was full.
-    ReceiveBufferFull,
-    /// The datagram exceeds the maximum size for the outgoing path.
-    TooLong,
-    /// The datagram was truncated on receipt.
-    Truncated,
-    /// The datagram arrived on a session's socket from a sender other than the backend.
-    UnexpectedSender,
-}
-
-impl DropCause {
-    const ALL: [Self; 10] = [
-        Self::NoBackend,
-        Self::SessionLimitReached,
-        Self::NoSocket,
-        Self::Draining,
-        Self::Unreachable,
-        Self::SendBufferFull,
-        Self::ReceiveBufferFull,
-        Self::TooLong,
-        Self::Truncated,
-        Self::UnexpectedSender,
-    ];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::NoBackend => "NoBackend",
-            Self::SessionLimitReached => "NoRoom",
-            Self::NoSocket => "NoSocket",
-            Self::Draining => "Draining",
-            Self::Unreachable => "Unreachable",
-            Self::SendBufferFull => "SendBuffer",
-            Self::ReceiveBufferFull => "ReceiveBuffer",
-            Self::TooLong => "TooLong",
-            Self::Truncated => "Truncated",
-            Self::UnexpectedSender => "Stranger",
-        }
+crds::named_enum! {
+    /// Why a datagram was dropped.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum DropCause {
+        /// No healthy backend is available.
+        NoBackend,
+        /// The session limit is reached and no session can be evicted.
+        SessionLimitReached = "NoRoom",
+        /// The process or the kernel could not allocate a socket for the session.
+        NoSocket,
+        /// The listener is draining and the client has no session.
+        Draining,
+        /// The backend or the client is unreachable.
+        Unreachable,
+        /// The send buffer is full, because the network cannot keep up.
+        SendBufferFull = "SendBuffer",
+        /// The receive buffer of a session's socket was full.
+        ReceiveBufferFull = "ReceiveBuffer",
+        /// The datagram exceeds the maximum size for the outgoing path.
+        TooLong,
+        /// The datagram was truncated on receipt.
+        Truncated,
+        /// The datagram arrived on a session's socket from a sender other than the backend.
+        UnexpectedSender = "Stranger",
     }
 }
 
@@ -188,34 +160,25 @@ pub(crate) fn metric_group() -> MetricGroup {
 }
 
 static BACKEND_METRICS: [BackendMetric<BackendCounters>; 7] = [
-    BackendMetric {
-        metric: &descriptors::BACKEND_SESSIONS_OPENED,
-        value: |backend| counter_value(&backend.metrics.sessions_opened),
-    },
-    BackendMetric {
-        metric: &descriptors::BACKEND_SESSIONS,
-        value: |backend| Some(MetricValue::Count(backend.in_flight() as u64)),
-    },
-    BackendMetric {
-        metric: &descriptors::SENT_DATAGRAMS,
-        value: |backend| counter_value(&backend.metrics.sent_datagrams),
-    },
-    BackendMetric {
-        metric: &descriptors::SENT_BYTES,
-        value: |backend| counter_value(&backend.metrics.sent_bytes),
-    },
-    BackendMetric {
-        metric: &descriptors::RECEIVED_DATAGRAMS,
-        value: |backend| counter_value(&backend.metrics.received_datagrams),
-    },
-    BackendMetric {
-        metric: &descriptors::RECEIVED_BYTES,
-        value: |backend| counter_value(&backend.metrics.received_bytes),
-    },
-    BackendMetric {
-        metric: &descriptors::BACKEND_UNREACHABLE_ERRORS,
-        value: |backend| counter_value(&backend.metrics.unreachable_errors),
-    },
+    BackendMetric::new(&descriptors::BACKEND_SESSIONS_OPENED, |backend| {
+        counter_value(&backend.metrics.sessions_opened)
+    }),
+    BackendMetric::new(&descriptors::BACKEND_SESSIONS, |backend| {
+        Some(MetricValue::Count(backend.in_flight() as u64))
+    }),
+    BackendMetric::new(&descriptors::SENT_DATAGRAMS, |backend| {
+        counter_value(&backend.metrics.sent_datagrams)
+    }),
+    BackendMetric::new(&descriptors::SENT_BYTES, |backend| counter_value(&backend.metrics.sent_bytes)),
+    BackendMetric::new(&descriptors::RECEIVED_DATAGRAMS, |backend| {
+        counter_value(&backend.metrics.received_datagrams)
+    }),
+    BackendMetric::new(&descriptors::RECEIVED_BYTES, |backend| {
+        counter_value(&backend.metrics.received_bytes)
+    }),
+    BackendMetric::new(&descriptors::BACKEND_UNREACHABLE_ERRORS, |backend| {
+        counter_value(&backend.metrics.unreachable_errors)
+    }),
 ];
 
 impl ListenerSeries for ListenerMetrics {

@@ -56,8 +56,10 @@ pub(super) struct Session {
 }
 
 /// Running totals of a session, across all the backends that it has used.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, educe::Educe)]
+#[educe(Default)]
 pub(super) struct SessionStats {
+    #[educe(Default = Instant::now())]
     pub(super) started_at: Instant,
     /// Number of backends tried.
     pub(super) attempts: Cell<u32>,
@@ -68,15 +70,6 @@ pub(super) struct SessionStats {
 }
 
 impl SessionStats {
-    pub(super) fn start() -> Self {
-        Self {
-            started_at: Instant::now(),
-            attempts: Cell::new(0),
-            received_bytes: Cell::new(0),
-            sent_bytes: Cell::new(0),
-        }
-    }
-
     pub(super) fn record_attempt(&self) {
         self.attempts.set(self.attempts.get() + 1);
     }

@@ -62,7 +62,7 @@ pub struct Budget {
 /// A part of the budget, which is returned on drop.
 #[derive(Debug)]
 pub struct Reservation {
-    budget: &'static Budget,
+    pub(crate) budget: &'static Budget,
     bytes: usize,
     lapsed_bytes: usize,
     max_charge: usize,
@@ -220,10 +220,6 @@ impl Reservation {
             self.budget.has_starved_transfer.store(true, Relaxed);
         }
         size
-    }
-
-    pub(crate) fn budget(&self) -> &'static Budget {
-        self.budget
     }
 
     pub(crate) fn bytes(&self) -> usize {

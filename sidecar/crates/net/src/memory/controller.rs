@@ -45,16 +45,18 @@ pub(super) struct Measurement {
     pub(super) limit: u64,
 }
 
-/// A way in which a shortage affects traffic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Incident {
-    RejectedForMemory,
-    RejectedAtConnectionLimit,
-    DroppedDatagram,
-    /// A second in which a transfer needed more than the other transfers had left.
-    SlowedByTransfers,
-    /// A second in which a transfer needed more than the measured usage allowed.
-    SlowedByUsage,
+crds::named_enum! {
+    /// A way in which a shortage affects traffic.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum Incident {
+        RejectedForMemory,
+        RejectedAtConnectionLimit,
+        DroppedDatagram,
+        /// A second in which a transfer needed more than the other transfers had left.
+        SlowedByTransfers,
+        /// A second in which a transfer needed more than the measured usage allowed.
+        SlowedByUsage,
+    }
 }
 
 impl Controller {
@@ -161,14 +163,6 @@ impl Controller {
 }
 
 impl Incident {
-    const ALL: [Self; 5] = [
-        Self::RejectedForMemory,
-        Self::RejectedAtConnectionLimit,
-        Self::DroppedDatagram,
-        Self::SlowedByTransfers,
-        Self::SlowedByUsage,
-    ];
-
     /// Returns the cause and its fix.
     pub(super) fn describe(self) -> (&'static str, &'static str) {
         let more_memory = "raise the sidecar's memory limit or add replicas";

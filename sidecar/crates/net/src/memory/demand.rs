@@ -42,7 +42,7 @@ pub(crate) struct DemandMeter {
     per_preferred_delay: RateMeter,
     /// The preferred size that a transfer can have before it has shown that it is long.
     early_preferred_size: usize,
-    sampled_at: Instant,
+    pub(crate) sampled_at: Instant,
     total: u64,
     /// The total when the transfer was last idle.
     total_at_pause: u64,
@@ -84,10 +84,6 @@ impl DemandMeter {
             total_at_pause: 0,
             underused_since: None,
         }
-    }
-
-    pub(crate) fn sampled_at(&self) -> Instant {
-        self.sampled_at
     }
 
     pub(crate) fn is_idle(&self, now: Instant) -> bool {

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{HashSet, VecDeque},
-    fmt,
     net::SocketAddr,
     sync::{
         Arc,
@@ -40,6 +39,8 @@ const IDENTITY_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_CONFIRMED_PODS: usize = 8192;
 
 /// The client side of all tunnels from this pod.
+#[derive(derive_more::Debug)]
+#[debug("TunnelClient")]
 pub struct TunnelClient {
     identity: WorkloadIdentity,
     identity_deadline: Instant,
@@ -193,12 +194,6 @@ impl TunnelClient {
         {
             pods.uids.remove(&oldest);
         }
-    }
-}
-
-impl fmt::Debug for TunnelClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TunnelClient").finish_non_exhaustive()
     }
 }
 

@@ -31,12 +31,14 @@ const MAX_FAILED_METHODS: usize = 16;
 const MAX_METHOD_LEN: usize = 200;
 
 /// All edges of this pod.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct EdgeTable(Mutex<TableState>);
 
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 struct TableState {
     edges: HashMap<EdgeKey, TrackedEdge>,
+    #[educe(Default = VecDeque::from([Instant::now()]))]
     snapshot_times: VecDeque<Instant>,
     /// The number of snapshots since each caller's latest health check.
     health_checks: BTreeMap<EdgeKey, usize>,
@@ -166,16 +168,6 @@ impl EdgeTable {
             (edge, Duration::from_micros(counters.latency_sum_micros.load(Relaxed)))
         });
         totals.collect()
-    }
-}
-
-impl Default for EdgeTable {
-    fn default() -> Self {
-        Self(Mutex::new(TableState {
-            edges: HashMap::new(),
-            snapshot_times: [Instant::now()].into(),
-            health_checks: BTreeMap::new(),
-        }))
     }
 }
 

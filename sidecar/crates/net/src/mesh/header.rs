@@ -29,7 +29,7 @@ const MAX_PAYLOAD_LEN: usize = 1024;
 const MAX_NAME_LEN: usize = 127;
 
 /// Tells the server where to deliver a tunnel.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TunnelHeader {
     /// The application's port. A probe with port 0 only tests the tunnel itself.
     pub port: u16,
@@ -45,8 +45,9 @@ pub struct TunnelHeader {
 }
 
 /// What follows the reply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TunnelProtocol {
+    #[default]
     Opaque = 0,
     /// HTTP/1.1, or HTTP/2 with prior knowledge.
     Http = 1,
@@ -68,14 +69,7 @@ pub enum TunnelReply {
 
 impl TunnelHeader {
     pub(super) fn for_port(port: u16) -> Self {
-        Self {
-            port,
-            protocol: TunnelProtocol::Opaque,
-            service: String::new(),
-            pod_uid: None,
-            is_health_check: false,
-            is_pooled: false,
-        }
+        Self { port, ..Self::default() }
     }
 
     pub(super) fn send_request(&self, connection: &mut Connection, ip: IpAddr) -> Option<StreamId> {

@@ -31,9 +31,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// All subscriptions of this pod, and their last answers.
+#[derive(educe::Educe)]
+#[educe(Default)]
 pub struct Lookups {
     entries: Mutex<HashMap<LookupKey, Entry>>,
+    #[educe(Default = ArcSwap::from_pointee(default_cluster()))]
     cluster: ArcSwap<ClusterRecord>,
+    #[educe(Default = watch::Sender::new(LookupStatus::Disabled))]
     status: watch::Sender<LookupStatus>,
     has_requests: Notify,
     changes: watch::Sender<()>,
@@ -110,20 +114,10 @@ impl Entry {
     }
 }
 
-impl Default for Lookups {
-    fn default() -> Self {
-        let networks = DEFAULT_CLUSTER_NETWORKS.iter().filter_map(|network| network.parse().ok()).collect();
-        Self {
-            entries: Mutex::default(),
-            cluster: ArcSwap::from_pointee(ClusterRecord { networks, ..ClusterRecord::default() }),
-            status: watch::Sender::new(LookupStatus::Disabled),
-            has_requests: Notify::new(),
-            changes: watch::Sender::new(()),
-            service_changes: Notify::new(),
-            version: AtomicU64::new(0),
-            log_throttle: LogThrottle::default(),
-        }
-    }
+/// Returns what is assumed of the cluster until the operator answers.
+fn default_cluster() -> ClusterRecord {
+    let networks = DEFAULT_CLUSTER_NETWORKS.iter().filter_map(|network| network.parse().ok()).collect();
+    ClusterRecord { networks, ..ClusterRecord::default() }
 }
 
 impl Lookups {

@@ -1,14 +1,13 @@
 //! The key that a server gives each client for canceling queries over a separate connection.
 
-use std::fmt;
-
 use super::CANCEL_REQUEST;
 
 /// Maximum secret length in protocol version 3.2. Earlier versions always use four bytes.
 pub(crate) const MAX_SECRET_LEN: usize = 256;
 
 /// The key for canceling a connection's queries. Anyone who has it can do so, so it is never logged.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Hash)]
+#[debug("CancelKey {{ .. }}")]
 pub struct CancelKey {
     process_id: u32,
     secret: Box<[u8]>,
@@ -29,11 +28,5 @@ impl CancelKey {
         let length = (12 + self.secret.len()) as u32;
         [&length.to_be_bytes(), &CANCEL_REQUEST.to_be_bytes(), &self.process_id.to_be_bytes(), &*self.secret]
             .concat()
-    }
-}
-
-impl fmt::Debug for CancelKey {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("CancelKey").finish_non_exhaustive()
     }
 }

@@ -23,9 +23,12 @@ const MAX_MESSAGE_LEN: usize = 64 * 1024;
 pub(super) const MAX_SCAN_BYTES: usize = 128 * 1024;
 
 /// Extracts the cancel key from the messages of one server connection.
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub struct CancelKeyScanner {
+    #[educe(Default = ScanState::ReadHeader(PartialField::new()))]
     state: ScanState,
+    #[educe(Default = MAX_SCAN_BYTES)]
     remaining_scan_bytes: usize,
 }
 
@@ -43,12 +46,6 @@ enum ScanState {
 struct PartialField<const CAPACITY: usize> {
     bytes: [u8; CAPACITY],
     filled_len: usize,
-}
-
-impl Default for CancelKeyScanner {
-    fn default() -> Self {
-        Self { state: ScanState::ReadHeader(PartialField::new()), remaining_scan_bytes: MAX_SCAN_BYTES }
-    }
 }
 
 impl CancelKeyScanner {

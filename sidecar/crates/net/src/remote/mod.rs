@@ -10,7 +10,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use crds::units::HttpUrl;
@@ -31,6 +31,8 @@ use crate::{
 };
 
 /// A URL, with the TLS and DNS settings for connecting to it.
+#[derive(derive_more::Debug)]
+#[debug("Remote({:?})", self.url())]
 pub struct RemoteEndpoint {
     url: HttpUrl,
     tls: Option<Arc<TlsClient>>,
@@ -52,6 +54,13 @@ pub struct RequestSpec {
     pub timeout: Duration,
     /// Maximum size of the response body.
     pub max_response_bytes: usize,
+}
+
+impl RequestSpec {
+    /// Creates a request without headers or a body.
+    pub fn new(method: Method, timeout: Duration, max_response_bytes: usize) -> Self {
+        Self { method, headers: HeaderMap::new(), body: Bytes::new(), timeout, max_response_bytes }
+    }
 }
 
 /// The reason why a request failed. Never includes headers, which may contain secrets.
@@ -264,10 +273,4 @@ pub fn parse_retry_after(value: &HeaderValue) -> Option<Duration> {
     }
     let time = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(value).ok()?;
     Duration::try_from(time.duration_since(jiff::Timestamp::now())).ok()
-}
-
-impl fmt::Debug for RemoteEndpoint {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Remote").field(&self.url()).finish()
-    }
 }

@@ -3,7 +3,7 @@
 //! TLS is tunneled with CONNECT. Plain requests are sent to the proxy with an absolute URL, because most
 //! proxies allow CONNECT only to port 443.
 
-use std::{fmt, io};
+use std::io;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use crds::units::HttpUrl;
@@ -18,6 +18,8 @@ const MAX_HEAD_BYTES: usize = 16 * 1024;
 const MAX_HEADERS: usize = 100;
 
 /// A forward proxy. It is displayed without its credentials.
+#[derive(derive_more::Display)]
+#[display("{}", url.as_str())]
 pub struct Proxy {
     pub(super) url: HttpUrl,
     authorization: Option<HeaderValue>,
@@ -77,12 +79,6 @@ impl Proxy {
 
     pub(super) fn add_proxy_to_error(&self, error: &io::Error) -> io::Error {
         io::Error::new(error.kind(), format!("via proxy {self}: {error}"))
-    }
-}
-
-impl fmt::Display for Proxy {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.url.as_str())
     }
 }
 

@@ -158,7 +158,7 @@ impl ReceiveBuffer {
 
     /// Adapts the buffer after `total` bytes were read. Returns after how many more bytes to call this again.
     pub(super) fn resize(&mut self, socket: &TcpStream, now: Instant, total: u64) -> io::Result<usize> {
-        let budget = self.reservation.budget();
+        let budget = self.reservation.budget;
         let default_window = MAX_INITIAL_SIZE / OVERHEAD_FACTOR;
         let demand = self.meter.sample_window(now, total, self.round_trip, default_window, budget);
         let demand = demand.map(|window| (window * OVERHEAD_FACTOR).min(*KERNEL_MAX_SIZE));
@@ -201,7 +201,7 @@ impl ReceiveBuffer {
         (self.size > MAX_INITIAL_SIZE && !self.has_reservation() && self.meter.is_idle(now)).then(|| {
             LargeIdleBuffer {
                 is_nearby: is_nearby(self.round_trip),
-                used_at: self.meter.sampled_at(),
+                used_at: self.meter.sampled_at,
                 size: self.size,
             }
         })
@@ -327,7 +327,7 @@ mod tests {
         let (mut buffer, socket, mut peer) = after_transfer(0, true);
         peer.write_all(b"unread").unwrap();
         socket.peek(&mut [0]).unwrap();
-        assert!(!buffer.lapse_if_idle(&socket, buffer.meter.sampled_at() + IDLE_PERIOD).unwrap());
+        assert!(!buffer.lapse_if_idle(&socket, buffer.meter.sampled_at + IDLE_PERIOD).unwrap());
         assert_eq!(buffer.reservation.bytes(), buffer.size - buffer.initial_size);
     }
 }

@@ -68,7 +68,7 @@ impl SendBuffer {
         self.set_unsent_limit(socket, round_down(unsent_limit))?;
         let max_size = size.max(MAX_INITIAL_SIZE);
         let should_lock = demand.is_starved_by(max_size)
-            || self.is_peer_local && !self.reservation.budget().is_lightly_used();
+            || self.is_peer_local && !self.reservation.budget.is_lightly_used();
         self.set_locked_size(socket, should_lock.then(|| round_down(max_size)))?;
         self.reservation.set(size - self.initial_unsent_limit);
         Ok(max_size / 2)

@@ -41,6 +41,7 @@ enum ClientAuthStatus {
 
 /// Tracks the open connections of one listener on one thread, to verify their clients again when the TLS
 /// settings change.
+#[derive(Default)]
 pub struct ClientAuthRegistry {
     listener: Arc<str>,
     /// The time between the revocation of a client and the forced close of its connection.
@@ -97,14 +98,7 @@ impl ClientAuthorization {
 
 impl ClientAuthRegistry {
     pub fn new(listener: Arc<str>, grace_period: Duration) -> Rc<Self> {
-        Rc::new(Self {
-            listener,
-            grace_period,
-            entries: RefCell::default(),
-            registered: Notify::new(),
-            enforced_policy: Cell::default(),
-            log_throttle: LogThrottle::default(),
-        })
+        Rc::new(Self { listener, grace_period, ..Self::default() })
     }
 
     /// Registers a connection. `waker` is woken when the client is revoked, and again when the connection

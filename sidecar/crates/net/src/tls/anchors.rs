@@ -27,10 +27,12 @@ use x509_parser::{certificate::X509Certificate, parse_x509_certificate, x509::X5
 
 use super::{PROVIDER, client_policy::ClientPolicy, error::tls_error};
 
-/// A set of trusted CAs and directly trusted certificates.
-#[derive(Debug, Clone)]
+/// A set of trusted CAs and directly trusted certificates. The default one trusts nothing.
+#[derive(Debug, Clone, educe::Educe)]
+#[educe(Default)]
 pub(super) struct TrustStore {
     /// The CA certificates.
+    #[educe(Default = RootCertStore::empty())]
     roots: RootCertStore,
     /// The CAs that may sign X.509 v1 certificates.
     v1_issuers: Vec<IssuerKey>,
@@ -54,20 +56,7 @@ struct IssuerKey {
 impl From<RootCertStore> for TrustStore {
     /// Creates a store that trusts only certificates signed by these CAs.
     fn from(roots: RootCertStore) -> Self {
-        Self {
-            subjects: roots.subjects(),
-            roots,
-            v1_issuers: Vec::new(),
-            certificate_digests: BTreeSet::new(),
-            trusts_ca_signed_leaf_directly: false,
-        }
-    }
-}
-
-impl Default for TrustStore {
-    /// Creates an empty store, which trusts nothing.
-    fn default() -> Self {
-        RootCertStore::empty().into()
+        Self { subjects: roots.subjects(), roots, ..Self::default() }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Selects among a listener's certificates by the server name (SNI). Each certificate is reloaded
 //! independently.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use crds::{
     config::{KeyPairFiles, ListenerTls},
@@ -89,6 +89,8 @@ pub(super) fn load(settings: &ListenerTls) -> Result<NamedCertificates, Problem>
 }
 
 /// Selects the certificate for each handshake.
+#[derive(derive_more::Debug)]
+#[debug("CertificateResolver")]
 pub(super) struct CertificateResolver {
     /// The listener's main certificate, also used if no other one matches the server name.
     primary: Option<Arc<NamedCertificate>>,
@@ -127,12 +129,6 @@ impl ResolvesServerCert for CertificateResolver {
             );
         }
         certificate
-    }
-}
-
-impl fmt::Debug for CertificateResolver {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("CertificateResolver").finish_non_exhaustive()
     }
 }
 

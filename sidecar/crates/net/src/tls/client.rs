@@ -1,12 +1,6 @@
 //! Client-side TLS for connections to backends.
 
-use std::{
-    fmt,
-    hash::{Hash, Hasher},
-    io,
-    net::IpAddr,
-    sync::Arc,
-};
+use std::{io, net::IpAddr, sync::Arc};
 
 use crds::{
     config::{BackendTls, BackendTlsSettings, ServerCheck, TcpListener, TcpProtocol},
@@ -69,9 +63,12 @@ impl TlsStartMode {
 }
 
 /// The TLS configuration for connecting to backends. Clients with the same settings compare equal.
+#[derive(educe::Educe)]
+#[educe(Debug, PartialEq, Eq, Hash)]
 pub struct TlsClient {
     settings: BackendTls,
     start_mode: TlsStartMode,
+    #[educe(Debug(ignore), PartialEq(ignore), Hash(ignore))]
     source: ClientConfigSource,
 }
 
@@ -184,26 +181,6 @@ impl TlsClient {
         };
         config.resumption = Resumption::store(Arc::clone(sessions));
         Ok(config)
-    }
-}
-
-impl fmt::Debug for TlsClient {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Client").field(&self.settings).field(&self.start_mode).finish()
-    }
-}
-
-impl PartialEq for TlsClient {
-    fn eq(&self, other: &Self) -> bool {
-        self.settings == other.settings && self.start_mode == other.start_mode
-    }
-}
-
-impl Eq for TlsClient {}
-
-impl Hash for TlsClient {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.settings, self.start_mode).hash(state);
     }
 }
 

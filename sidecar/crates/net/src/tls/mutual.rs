@@ -2,7 +2,7 @@
 //! verifies the other's against its CAs. Peers connect by address, so names are not checked; a caller that
 //! needs more can inspect [`Stream::peer_identity`](crate::Stream::peer_identity).
 
-use std::{fmt, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use crds::config::{KeyPairFiles, KvCertificate};
 use rustls::{
@@ -42,6 +42,8 @@ pub struct PeerTlsConfig {
 }
 
 /// A [`PeerTlsConfig`] that is reloaded from files.
+#[derive(derive_more::Debug)]
+#[debug("MutualFiles({:?})", _0.primary_path())]
 pub struct ReloadablePeerTls(Reloadable<PeerTlsConfig>);
 
 impl PeerTlsConfig {
@@ -120,10 +122,4 @@ fn build_peer_tls_config(contents: &TlsFileContents) -> Result<ReloadedValue<Pee
         value: PeerTlsConfig::with_trust_store(pair.certified_key, anchors)?,
         expires_at: Some(pair.expires_at),
     })
-}
-
-impl fmt::Debug for ReloadablePeerTls {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("MutualFiles").field(&self.0.primary_path()).finish()
-    }
 }

@@ -1,6 +1,6 @@
 //! Authorizes other sidecars by identity after their certificates have been verified.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use crds::units::AccountPattern;
 use rustls::{CertificateError, Error, OtherError, pki_types::CertificateDer};
@@ -8,11 +8,13 @@ use rustls::{CertificateError, Error, OtherError, pki_types::CertificateDer};
 use super::CertificateNames;
 
 /// The identities that are allowed to be the peer.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, derive_more::Display)]
 pub enum TrustedPeers {
     /// ServiceAccounts in the sidecar's own trust domain.
+    #[display("{}", _0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
     Accounts(Vec<AccountPattern>),
     /// Every ServiceAccount in the sidecar's own trust domain.
+    #[display("an account of this trust domain")]
     AnyAccount,
     /// Peers whose certificate has this DNS name, which identifies the pods of [one
     /// policy](crds::names::dns_san_for_policy).
@@ -57,21 +59,6 @@ impl PeerAuthorizer {
         let untrusted =
             UntrustedPeerError { shown: display_name(certificate), trusted: self.trusted_peers.to_string() };
         Err(CertificateError::Other(OtherError(Arc::new(untrusted))).into())
-    }
-}
-
-impl fmt::Display for TrustedPeers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Accounts(accounts) => {
-                for (index, account) in accounts.iter().enumerate() {
-                    write!(f, "{}{account}", if index == 0 { "" } else { ", " })?;
-                }
-                Ok(())
-            }
-            Self::AnyAccount => f.write_str("an account of this trust domain"),
-            Self::Group(name) => f.write_str(name),
-        }
     }
 }
 

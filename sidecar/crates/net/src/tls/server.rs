@@ -39,7 +39,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct TlsServer {
     certificate: CertificateSource,
     /// Additional certificates that are selected by SNI, each with its own files.
-    sni_certificates: NamedCertificates,
+    pub(super) sni_certificates: NamedCertificates,
     /// The pending ACME challenge, which is served to the CA instead of the regular certificate.
     acme_challenge: AlpnChallenge,
     /// Whether a client may also start without a handshake.
@@ -225,11 +225,6 @@ impl TlsServer {
             | CertificateSource::Acme(config) => Some(config),
             CertificateSource::Identity(_) => None,
         }
-    }
-
-    /// Returns the additional certificates, which are reloaded separately.
-    pub(super) fn sni_certificates(&self) -> &[Reloadable<NamedCertificate>] {
-        &self.sni_certificates
     }
 
     /// Returns the `file` label for metrics: the certificate's path, or the name of its source.

@@ -45,11 +45,13 @@ crds::metrics! {
 }
 
 /// Caches TLS servers and clients by their settings. Clones share the same state.
-#[derive(Clone, Default)]
+#[derive(derive_more::Debug, Clone, Default)]
+#[debug("TlsStore")]
 pub struct TlsStore {
     cache: Arc<ConfigCache>,
     identity: WorkloadIdentity,
-    acme_challenge: AlpnChallenge,
+    /// The ACME TLS-ALPN-01 challenge state shared by all servers.
+    pub acme_challenge: AlpnChallenge,
     loopback_server: Option<Arc<TlsServer>>,
 }
 
@@ -89,11 +91,6 @@ impl TlsStore {
     /// Returns the sidecar's workload identity. The store does not reload it.
     pub fn identity(&self) -> &WorkloadIdentity {
         &self.identity
-    }
-
-    /// Returns the ACME TLS-ALPN-01 challenge state shared by all servers.
-    pub fn acme_challenge(&self) -> &AlpnChallenge {
-        &self.acme_challenge
     }
 
     /// Returns the shared server for these settings. See [`TlsServer::load`].
@@ -138,7 +135,7 @@ impl TlsStore {
         let LiveConfigs { servers, clients, peers } = self.live_configs();
         let mut paths = BTreeSet::new();
         paths.extend(servers.iter().filter_map(|server| server.reloadable()).flat_map(Reloadable::paths));
-        paths.extend(servers.iter().flat_map(|server| server.sni_certificates()).flat_map(Reloadable::paths));
+        paths.extend(servers.iter().flat_map(|server| &*server.sni_certificates).flat_map(Reloadable::paths));
         paths.extend(clients.iter().filter_map(|client| client.reloadable()).flat_map(Reloadable::paths));
         paths.extend(peers.iter().flat_map(|peers| peers.reloadable().paths()));
         paths.into_iter().map(PathBuf::from).collect()
@@ -148,7 +145,7 @@ impl TlsStore {
     pub fn refresh(&self) {
         let LiveConfigs { servers, clients, peers } = self.live_configs();
         servers.iter().filter_map(|server| server.reloadable()).for_each(Reloadable::refresh);
-        servers.iter().flat_map(|server| server.sni_certificates()).for_each(Reloadable::refresh);
+        servers.iter().flat_map(|server| &*server.sni_certificates).for_each(Reloadable::refresh);
         clients.iter().filter_map(|client| client.reloadable()).for_each(Reloadable::refresh);
         peers.iter().for_each(|peers| peers.reloadable().refresh());
     }
@@ -156,7 +153,7 @@ impl TlsStore {
     /// Returns a problem for each certificate file that has expired or soon will.
     pub fn problems(&self) -> Vec<SidecarProblem> {
         let LiveConfigs { servers, clients, peers } = self.live_configs();
-        let named = servers.iter().flat_map(|server| server.sni_certificates());
+        let named = servers.iter().flat_map(|server| &*server.sni_certificates);
         let mut problems: Vec<_> = named.filter_map(Reloadable::expiry_problem).collect();
         problems.extend(servers.iter().filter_map(|server| server.reloadable()?.expiry_problem()));
         problems.extend(clients.iter().filter_map(|client| client.reloadable()?.expiry_problem()));
@@ -187,7 +184,7 @@ impl TlsStore {
     fn collect_metrics(&self) -> Vec<FileMetrics> {
         let LiveConfigs { servers, clients, peers } = self.live_configs();
         let sni_certificates =
-            servers.iter().flat_map(|server| server.sni_certificates()).map(FileMetrics::from_reloadable);
+            servers.iter().flat_map(|server| &*server.sni_certificates).map(FileMetrics::from_reloadable);
         let servers = servers.iter().map(|server| FileMetrics {
             file: server.metric_label().to_owned(),
             expires_at: server.reloadable().and_then(Reloadable::expires_at),
@@ -259,11 +256,5 @@ impl Collector for TlsStore {
             series.encode_counter::<NoLabelSet, _, u64>(&failed, None)?;
         }
         Ok(())
-    }
-}
-
-impl fmt::Debug for TlsStore {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Store").finish_non_exhaustive()
     }
 }

@@ -1,7 +1,5 @@
 //! Builds the cache's S3 clients, selects their credentials and intercepts their responses.
 
-use std::fmt;
-
 use aws_sdk_s3::{
     Client, Config,
     config::{
@@ -77,6 +75,8 @@ fn credentials_provider(keys: &StoreSecrets, region: &Region) -> SharedCredentia
 }
 
 /// An SDK interceptor that calls a function on each response before it is deserialized.
+#[derive(derive_more::Debug)]
+#[debug("ResponseInterceptor")]
 pub struct ResponseInterceptor<F>(pub F);
 
 impl<F: Fn(&mut HttpResponse) + Send + Sync> Intercept for ResponseInterceptor<F> {
@@ -92,11 +92,5 @@ impl<F: Fn(&mut HttpResponse) + Send + Sync> Intercept for ResponseInterceptor<F
     ) -> Result<(), BoxError> {
         (self.0)(context.response_mut());
         Ok(())
-    }
-}
-
-impl<F> fmt::Debug for ResponseInterceptor<F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OnResponse").finish_non_exhaustive()
     }
 }

@@ -59,6 +59,8 @@ struct ActiveConfig {
 }
 
 /// The token that callers must send in the `Authorization` header.
+#[derive(derive_more::Debug)]
+#[debug("AuthorizationToken")]
 struct AuthorizationToken(String);
 
 /// The reason a credentials request failed.
@@ -234,12 +236,6 @@ impl AuthorizationToken {
 
     fn matches(&self, presented: &[u8]) -> bool {
         self.0.as_bytes().ct_eq(presented).into()
-    }
-}
-
-impl std::fmt::Debug for AuthorizationToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Authorization").finish_non_exhaustive()
     }
 }
 

@@ -12,7 +12,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::clock::ClockSkewTracker;
@@ -60,16 +60,16 @@ impl EnvironmentCredentials {
     }
 
     async fn credentials(&self) -> Result<Credentials, CredentialsError> {
-        let fetch = self.lock_in_flight_fetch().get_or_insert_with(|| self.start_fetch()).clone();
+        let fetch = self.in_flight_fetch.lock().get_or_insert_with(|| self.start_fetch()).clone();
         let mut fetched = fetch.await;
         if fetched.as_ref().is_ok_and(has_expired) {
             // The credentials have expired, so they came from an old fetch whose caller had stopped waiting.
             // Fetch them again.
-            let fetch = self.lock_in_flight_fetch().insert(self.start_fetch()).clone();
+            let fetch = self.in_flight_fetch.lock().insert(self.start_fetch()).clone();
             fetched = fetch.await;
         }
         // The next call starts a new fetch.
-        self.lock_in_flight_fetch().take();
+        self.in_flight_fetch.lock().take();
         fetched.map_err(CredentialsError::provider_error)
     }
 
@@ -78,10 +78,6 @@ impl EnvironmentCredentials {
         let result =
             async { fetch.await.unwrap_or_else(|error| Err(Arc::new(CredentialsError::unhandled(error)))) };
         result.boxed().shared()
-    }
-
-    fn lock_in_flight_fetch(&self) -> MutexGuard<'_, Option<SharedFetch>> {
-        self.in_flight_fetch.lock()
     }
 }
 

@@ -5,7 +5,7 @@
 use std::{
     collections::HashMap,
     error::Error,
-    fmt, io,
+    io::{self, IoSlice},
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
@@ -24,7 +24,6 @@ use aws_smithy_runtime_api::client::{
     runtime_components::RuntimeComponents,
 };
 use crds::config::BackendProtocol;
-use futures::future::BoxFuture;
 use http::{Request, Response, Uri, uri::Scheme};
 use hyper::body::Incoming;
 use hyper_util::{
@@ -45,6 +44,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::timeout,
 };
+use tower::{ServiceExt, service_fn, util::BoxCloneSyncService};
 
 /// How long idle connections are kept. It is shorter than typical server idle timeouts, so that the client
 /// closes first.
@@ -63,6 +63,8 @@ pub(crate) enum TrustRoots {
 }
 
 /// Keeps one connection pool for each combination of timeouts that the SDK requests.
+#[derive(derive_more::Debug)]
+#[debug("SdkHttpClient({connectors:?})")]
 struct SdkHttpClient {
     dialer: Arc<SdkDialer>,
     connectors: Mutex<HashMap<ConnectorTimeouts, SharedHttpConnector>>,
@@ -86,22 +88,20 @@ struct SdkDialer {
     dns: SystemDns,
 }
 
-/// Opens connections for a pool.
-#[derive(Clone)]
-struct PoolConnector {
-    dialer: Arc<SdkDialer>,
-    connect_timeout: Duration,
-    via_proxy: bool,
+/// Opens the connections of a pool.
+type PoolConnector = BoxCloneSyncService<Uri, TokioIo<ServerConnection>, io::Error>;
+
+enum ServerConnection {
+    /// A connection to the server, which may be tunneled through a proxy.
+    Origin(Stream),
+    /// A connection to a forward proxy, whose requests must have absolute URLs.
+    ForwardProxy(Stream),
 }
 
-/// A pooled connection.
-struct ServerConnection {
-    stream: Stream,
-    /// Whether the connection goes to an HTTP proxy without a tunnel. Requests then need absolute URLs.
-    is_forward_proxy: bool,
-}
+sidecar_net::impl_async_io!(ServerConnection, Origin | ForwardProxy);
 
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("SdkConnector({first_byte_timeout:?})")]
 struct SdkConnector {
     direct_client: Client<PoolConnector, SdkBody>,
     /// The client for requests that go through a proxy. It has its own connection pool, so that the proxy's
@@ -140,10 +140,12 @@ impl HttpClient for SdkHttpClient {
         let connector = connectors.entry(timeouts).or_insert_with(|| {
             let connect_timeout = timeouts.connect.unwrap_or(DEFAULT_CONNECT_TIMEOUT);
             let pool = |via_proxy| {
+                let dialer = Arc::clone(&self.dialer);
+                let connect = move |server| Arc::clone(&dialer).connect(server, via_proxy, connect_timeout);
                 Client::builder(TokioExecutor::new())
                     .pool_timer(TokioTimer::new())
                     .pool_idle_timeout(POOL_IDLE_TIMEOUT)
-                    .build(PoolConnector { dialer: Arc::clone(&self.dialer), connect_timeout, via_proxy })
+                    .build(PoolConnector::new(service_fn(connect).map_response(TokioIo::new)))
             };
             SharedHttpConnector::new(SdkConnector {
                 direct_client: pool(false),
@@ -230,78 +232,31 @@ fn to_connector_error(error: legacy::Error) -> ConnectorError {
     if is_timeout { ConnectorError::timeout(error.into()) } else { ConnectorError::io(error.into()) }
 }
 
-impl tower::Service<Uri> for PoolConnector {
-    type Response = TokioIo<ServerConnection>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, server: Uri) -> Self::Future {
-        let Self { dialer, connect_timeout, via_proxy } = self.clone();
-        Box::pin(async move { dialer.connect(&server, via_proxy, connect_timeout).await.map(TokioIo::new) })
-    }
-}
-
 impl Connection for ServerConnection {
     fn connected(&self) -> Connected {
-        let connected = Connected::new().proxy(self.is_forward_proxy);
-        if self.stream.alpn() == Some(b"h2") { connected.negotiated_h2() } else { connected }
-    }
-}
-
-impl AsyncRead for ServerConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for ServerConnection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let (Self::Origin(stream) | Self::ForwardProxy(stream)) = self;
+        let connected = Connected::new().proxy(matches!(self, Self::ForwardProxy(_)));
+        if stream.alpn() == Some(b"h2") { connected.negotiated_h2() } else { connected }
     }
 }
 
 impl SdkDialer {
     async fn connect(
-        &self,
-        server: &Uri,
+        self: Arc<Self>,
+        server: Uri,
         via_proxy: bool,
         connect_timeout: Duration,
     ) -> io::Result<ServerConnection> {
-        let (secure, host, port) = parse_tls_host_and_port(server);
+        let (secure, host, port) = parse_tls_host_and_port(&server);
         let proxy = via_proxy.then(|| configured_proxy(secure)).flatten();
         let tls = secure.then(|| self.tls_state_for_host(host)).transpose()?;
         let alpn = alpn_protocols(Some(BackendProtocol::Auto));
         let server = RemoteServer { host, port, tls: tls.as_deref(), alpn, dns: &self.dns, uses_mesh: true };
         let stream = server.connect(proxy, connect_timeout).await?;
-        Ok(ServerConnection { stream, is_forward_proxy: proxy.is_some() && !secure })
+        Ok(match proxy {
+            Some(_) if !secure => ServerConnection::ForwardProxy(stream),
+            _ => ServerConnection::Origin(stream),
+        })
     }
 
     fn tls_state_for_host(&self, host: &str) -> io::Result<Arc<TlsPeer>> {
@@ -320,20 +275,5 @@ impl SdkDialer {
             .entry(host.to_owned())
             .or_insert_with(|| Arc::new(TlsPeer::for_host(Arc::clone(client), host)));
         Ok(Arc::clone(peer))
-    }
-}
-
-impl fmt::Debug for SdkHttpClient {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("SdkHttpClient").field("connectors", &self.connectors).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for SdkConnector {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_struct("SdkConnector")
-            .field("first_byte", &self.first_byte_timeout)
-            .finish_non_exhaustive()
     }
 }

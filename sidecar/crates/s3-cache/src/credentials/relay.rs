@@ -8,6 +8,8 @@ use subtle::ConstantTimeEq;
 
 use super::{RefreshingCredentials, keys, pod};
 
+#[derive(derive_more::Debug)]
+#[debug("PodIdentityRelay")]
 pub(super) struct PodIdentityRelay {
     pub(super) credentials: Arc<RefreshingCredentials>,
     /// The token that was last accepted. A client may have read it just before the kubelet replaced it.
@@ -29,11 +31,5 @@ impl PodIdentityRelay {
         let mut accepted = self.accepted_token.lock();
         *accepted = current.filter(matches).or(accepted.take());
         accepted.as_ref().is_some_and(matches)
-    }
-}
-
-impl std::fmt::Debug for PodIdentityRelay {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PodIdentityRelay").finish_non_exhaustive()
     }
 }

@@ -2,7 +2,7 @@
 //! (`AssumeRoleWithWebIdentity`).
 
 use std::{
-    env, fmt,
+    env,
     time::{Duration, SystemTime},
 };
 
@@ -53,6 +53,8 @@ const MAX_SESSION_NAME_LEN: usize = 64;
 const MAX_CA_BUNDLE_BYTES: u64 = 1 << 20;
 
 /// Provides credentials by exchanging a web identity token with STS.
+#[derive(derive_more::Debug)]
+#[debug("WebIdentityProvider({:?})", self.display_endpoint())]
 pub(super) struct WebIdentityProvider {
     settings: AwsCredentials,
     /// The STS URL. Its query string may contain secrets.
@@ -77,13 +79,7 @@ impl TokenExchangeError {
 impl WebIdentityProvider {
     pub(super) fn new(settings: &AwsCredentials) -> Result<Self, Problem> {
         read_ca_bundle(settings)?;
-        Ok(Self {
-            settings: settings.clone(),
-            endpoint: sts_endpoint::resolve_sts_url(&settings.settings),
-            file_reader: ConsistentFileReader::default(),
-            clock_skew: ClockSkewTracker::default(),
-            session_name: session_name(&env::var("POD_NAME").unwrap_or_default()),
-        })
+        Ok(Self::with_endpoint(settings.clone(), sts_endpoint::resolve_sts_url(&settings.settings), None))
     }
 
     /// Creates a provider for the variables of IRSA. The SDK's own rejects MinIO's answers, which lack an ARN.
@@ -96,6 +92,10 @@ impl WebIdentityProvider {
             ca_file: None,
         };
         let chosen_name = env::var("AWS_ROLE_SESSION_NAME").ok().filter(|name| !name.is_empty());
+        Self::with_endpoint(settings, endpoint, chosen_name)
+    }
+
+    fn with_endpoint(settings: AwsCredentials, endpoint: String, chosen_name: Option<String>) -> Self {
         Self {
             settings,
             endpoint,
@@ -175,12 +175,6 @@ impl WebIdentityProvider {
         let session_policy = settings.session_policy.as_deref().unwrap_or_default();
         credentials.set_property(Principal::for_role(&self.endpoint, role, session_policy));
         Ok(self.clock_skew.adjust_expiry(credentials))
-    }
-}
-
-impl fmt::Debug for WebIdentityProvider {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("WebIdentityProvider").field(&self.display_endpoint()).finish()
     }
 }
 

@@ -8,27 +8,18 @@ pub mod api;
 pub mod file;
 pub mod precedence;
 
-/// Where a configuration comes from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ConfigOrigin {
-    /// The mounted directory, or a single file.
-    File,
-    /// The ConfigMap, read from the API server.
-    Api,
-    /// The last good configuration, saved by a previous run of this sidecar.
-    LastGood,
-    /// The command line. This configuration never changes.
-    CommandLine,
-}
-
-impl ConfigOrigin {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::File => "file",
-            Self::Api => "API",
-            Self::LastGood => "last good",
-            Self::CommandLine => "command line",
-        }
+crds::named_enum! {
+    /// Where a configuration comes from.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub enum ConfigOrigin {
+        /// The mounted directory, or a single file.
+        File = "file",
+        /// The ConfigMap, read from the API server.
+        Api = "API",
+        /// The last good configuration, saved by a previous run of this sidecar.
+        LastGood = "last good",
+        /// The command line. This configuration never changes.
+        CommandLine = "command line",
     }
 }
 

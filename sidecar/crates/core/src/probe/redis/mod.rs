@@ -102,10 +102,6 @@ impl ProbeSession for RedisSession<'_> {
             }
         }
     }
-
-    fn closing_message(&self) -> BytesMut {
-        BytesMut::new()
-    }
 }
 
 impl<'a> RedisSession<'a> {

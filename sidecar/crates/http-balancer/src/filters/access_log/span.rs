@@ -84,12 +84,9 @@ fn attributes(
         details.redactor.write_redacted(path, |piece| redacted.extend_from_slice(piece));
         to_truncated_string(&redacted)
     });
-    let (path, query) = match path.as_deref().map(|path| path.split_once('?').unwrap_or((path, ""))) {
-        Some((path, query)) => (Some(path), Some(query).filter(|query| !query.is_empty())),
-        None => (None, None),
-    };
+    let (path, query) = path.as_deref().map(|path| path.split_once('?').unwrap_or((path, ""))).unzip();
     add("url.path", path);
-    add("url.query", query);
+    add("url.query", query.filter(|query| !query.is_empty()));
     let host = record.host.and_then(|host| Authority::try_from(host).ok());
     add("server.address", host.as_ref().map(|host| host.host().trim_matches(['[', ']'])));
     let client = details.client.map(|client| client.to_canonical().to_string());

@@ -108,7 +108,7 @@ impl Rebalancer {
             return active;
         }
         joined.extend(
-            active.iter().flat_map(|active| active.plan.new_backends()).filter(|id| serving.contains(id)),
+            active.iter().flat_map(|active| &active.plan.new_backends).filter(|id| serving.contains(id)),
         );
         let start = Instant::now();
         let plan = RebalancePlan::new(&loads, joined);

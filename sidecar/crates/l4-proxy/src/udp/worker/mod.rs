@@ -300,17 +300,16 @@ impl UdpWorker {
                 kind: "Session",
                 listener: &self.listener_name,
                 client: Some(upstream.client.address),
-                host: None,
-                client_id: None,
+
                 received_bytes: stats.received_bytes.get(),
                 sent_bytes: stats.sent_bytes.get(),
                 duration: stats.started_at.elapsed(),
-                connect_duration: None,
+
                 site: Some(&backend.site),
                 backend: Some(&backend.address_label),
                 attempts: stats.attempts.get(),
                 cause,
-                outcome: None,
+                ..LogRecord::default()
             },
         );
     }
@@ -568,7 +567,7 @@ impl UdpWorker {
             .and_then(|port| HopChain::find_for_udp_source(client.address, port));
         let mut visited = picker.looping_backend_ids(previous_hops.as_ref());
         let mut tried: Vec<u64> = previous.iter().map(|upstream| upstream.backend().id).collect();
-        let stats = previous.map_or_else(SessionStats::start, |upstream| upstream.stats.clone());
+        let stats = previous.map_or_else(SessionStats::default, |upstream| upstream.stats.clone());
         for _ in 0..MAX_ATTEMPTS {
             let is_excluded = |backend: &Backend<BackendCounters>| {
                 tried.contains(&backend.id) || visited.contains(&backend.id)

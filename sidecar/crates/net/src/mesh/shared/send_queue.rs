@@ -17,6 +17,7 @@ const MAX_SIZE: usize = 256 * 1024;
 const MAX_BATCH_SIZE: usize = 62 * 1024;
 const SAMPLE_PERIOD: Duration = Duration::from_millis(20);
 
+#[derive(Default)]
 pub(super) struct SendQueue {
     size: usize,
     target_delay: Duration,
@@ -32,14 +33,7 @@ impl SendQueue {
     pub(super) fn new(socket: &AsyncTcpStream) -> Self {
         let round_trip = options::tcp_times(socket).map_or(Duration::ZERO, |times| times.min_round_trip);
         let target_delay = TARGET_DELAY.max(round_trip / ROUND_TRIP_DIVISOR);
-        Self {
-            size: MAX_SIZE,
-            target_delay,
-            sample_start: None,
-            sample_bytes: 0,
-            bytes_since_full: 0,
-            unchecked_bytes: 0,
-        }
+        Self { size: MAX_SIZE, target_delay, ..Self::default() }
     }
 
     pub(super) fn record_write(&mut self, count: usize) {

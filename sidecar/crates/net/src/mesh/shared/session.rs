@@ -142,11 +142,7 @@ impl Session {
             }
         }
         // Data is subject to flow control, so only a peer that ignores the replies can congest the output.
-        if input.is_empty() {
-            Ok(())
-        } else {
-            Err(io::Error::other("the peer does not read from the tunnel"))
-        }
+        input.is_empty().ok_or_else(|| io::Error::other("the peer does not read from the tunnel"))
     }
 
     pub(super) fn release(&mut self, id: StreamId, reason: Reason) {

@@ -2,7 +2,6 @@
 //! dropped, and received data can be read even after a reset.
 
 use std::{
-    fmt,
     future::poll_fn,
     io::{self, IoSlice},
     net::IpAddr,
@@ -20,6 +19,8 @@ use crate::{
     mesh::{TunnelHeader, TunnelReply},
 };
 
+#[derive(derive_more::Debug)]
+#[debug("TunnelStream({:?}, {:?})", self.socket(), id.wire_id())]
 pub(crate) struct TunnelStream {
     tunnel: Arc<SharedTunnel>,
     id: StreamId,
@@ -250,11 +251,5 @@ impl Drop for TunnelStream {
             session.finish_health_check(self.id);
         }
         session.release(self.id, reason);
-    }
-}
-
-impl fmt::Debug for TunnelStream {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("TunnelStream").field(self.socket()).field(&self.id.wire_id()).finish()
     }
 }

@@ -4,7 +4,7 @@
 //! A certificate must chain to a CA in the bundle and belong to an allowed account or group. Sessions are
 //! never resumed, so that every connection is checked against the current trust settings.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use crds::config::TlsVersion;
@@ -33,6 +33,8 @@ use crate::tls::{
 
 /// The client and server configurations for TLS between sidecars, rebuilt whenever the identity or the CAs
 /// change.
+#[derive(derive_more::Debug)]
+#[debug("MutualTls({trusted_peers:?})")]
 pub struct MutualTls {
     identity: WorkloadIdentity,
     trusted_peers: Arc<TrustedPeers>,
@@ -113,7 +115,7 @@ impl MutualTls {
             IdentityCredentials::certificate_ignoring_expiry,
             |credentials, local_cert| {
                 let mut roots = RootCertStore::clone(credentials.roots());
-                roots.extend(credentials.rotation.retired_cas().iter().cloned());
+                roots.extend(credentials.rotation.retired_cas.iter().cloned());
                 let roots = Arc::new(roots);
                 let keys: Vec<&[u8]> = roots.roots.iter().map(|ca| &*ca.subject_public_key_info).collect();
                 let verifier = Arc::new(self.client_verifier(Arc::clone(&roots), local_cert)?);
@@ -168,12 +170,6 @@ impl MutualTls {
         let value = Arc::new(build(&credentials, local_cert)?);
         cache.store(Some(Arc::new((Arc::clone(&credentials), Arc::clone(&value)))));
         Ok(value)
-    }
-}
-
-impl fmt::Debug for MutualTls {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("MutualTls").field(&self.trusted_peers).finish()
     }
 }
 

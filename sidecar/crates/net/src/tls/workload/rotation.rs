@@ -18,7 +18,9 @@ pub(super) struct CaRotation {
     issuer: Option<TrustAnchor<'static>>,
     /// The previous issuer while it is still trusted, and the Unix time at which it was superseded.
     previous_issuer: Option<(TrustAnchor<'static>, i64)>,
-    retired_cas: Vec<TrustAnchor<'static>>,
+    /// The CAs that were replaced by a routine rotation. They are trusted only for connections that
+    /// are already open.
+    pub(super) retired_cas: Vec<TrustAnchor<'static>>,
 }
 
 impl CaRotation {
@@ -40,12 +42,6 @@ impl CaRotation {
             self.retired_cas.insert(0, removed);
             self.retired_cas.truncate(MAX_RETIRED_CAS);
         }
-    }
-
-    /// Returns the CAs that were replaced by a routine rotation. They are trusted only for connections that
-    /// are already open.
-    pub(super) fn retired_cas(&self) -> &[TrustAnchor<'static>] {
-        &self.retired_cas
     }
 }
 

@@ -13,6 +13,7 @@ use super::{
     arguments::{LoginArgs, ProviderName},
     secrets::SecretPaths,
 };
+use crate::oidc::api::origin;
 
 const DEFAULT_GITLAB_ACCESS_LEVEL: u8 = 20;
 const DEFAULT_LOGIN_GOV_ACR: &str = "http://idmanagement.gov/ns/assurance/loa/1";
@@ -303,9 +304,7 @@ fn issuer(arguments: &LoginArgs, endpoints: &OidcEndpoints) -> Result<HttpUrl, S
     let default = match (arguments.provider, &endpoints.token) {
         (ProviderName::Google, _) => "https://accounts.google.com".to_owned(),
         (ProviderName::Gitlab, _) => "https://gitlab.com".to_owned(),
-        (provider, Some(token)) if !defaults(provider).0.has_discovery() => {
-            format!("{}://{}", if token.is_secure() { "https" } else { "http" }, token.authority())
-        }
+        (provider, Some(token)) if !defaults(provider).0.has_discovery() => origin(token),
         _ => String::new(),
     };
     let issuer = arguments.oidc_issuer_url.clone().or(default.parse().ok());
