@@ -19,7 +19,7 @@ use sidecar_core::{
 use tokio::time::Instant;
 
 use super::{
-    ApiServer, HandlerOutcome,
+    ApiServer, HandlerOutcome, HandlerResult,
     deferred::DeferredResponse,
     reply::{APPLICATION_JSON, ResponseWriter},
     target::{ParameterError, RequestTarget, parse_timeout},
@@ -71,9 +71,9 @@ pub(super) fn handle_backends(
     api: &ApiServer,
     target: RequestTarget<'_>,
     reply: &mut ResponseWriter<'_>,
-) -> HandlerOutcome {
+) -> HandlerResult {
     let rest = target.path.strip_prefix(b"/backends").unwrap_or_default();
-    let name = match rest {
+    let listener = match rest {
         b"" | b"/" => None,
         [b'/', name @ ..] => std::str::from_utf8(name).ok().map(str::to_owned),
         _ => Some(String::new()),
@@ -81,33 +81,19 @@ pub(super) fn handle_backends(
     let mut known_tag = None;
     let mut wait_timeout = DEFAULT_WATCH_TIMEOUT;
     for parameter in target.parameters() {
-        let parsed = parameter.map_err(ParameterError::from).and_then(|(name, value)| {
-            match &*name {
-                "watch" => known_tag = Some(value.into_owned()),
-                "timeout" => wait_timeout = parse_timeout(&value)?,
-                _ => return Err(ParameterError::Unknown(name.into_owned())),
-            }
-            Ok(())
-        });
-        if let Err(error) = parsed {
-            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
-            return HandlerOutcome::Complete;
+        let (name, value) = parameter?;
+        match &*name {
+            "watch" => known_tag = Some(value.into_owned()),
+            "timeout" => wait_timeout = parse_timeout(&value)?,
+            _ => return Err(ParameterError::Unknown(name.into_owned()).into()),
         }
     }
-    match known_tag {
-        Some(known_tag) => {
-            let deadline = Instant::now() + wait_timeout;
-            HandlerOutcome::Deferred(DeferredResponse::Backends {
-                listener: name,
-                client_etag: known_tag,
-                deadline,
-            })
-        }
-        None => {
-            write_backends(refresh_backends(api, name).as_deref(), reply);
-            HandlerOutcome::Complete
-        }
+    if let Some(client_etag) = known_tag {
+        let deadline = Instant::now() + wait_timeout;
+        return Ok(DeferredResponse::Backends { listener, client_etag, deadline }.into());
     }
+    write_backends(refresh_backends(api, listener).as_deref(), reply);
+    Ok(HandlerOutcome::Complete)
 }
 
 /// Returns a recent cached response, or builds a new one. Listing many backends is slow, so concurrent

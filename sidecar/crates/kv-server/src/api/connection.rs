@@ -4,6 +4,7 @@
 //! are only held while they contain data.
 
 use std::{
+    fmt::Display,
     future::poll_fn,
     io,
     rc::Rc,
@@ -32,7 +33,7 @@ use super::{
     listing::KeyStream,
     long_poll, map,
     output::Output,
-    reply::{APPLICATION_JSON, ConnectionHeader, ResponseWriter},
+    reply::{APPLICATION_JSON, ApiError, ConnectionHeader, ResponseWriter},
     sync_gate::{self, MAX_SYNC_WAIT},
     timeouts::{DRAIN_IDLE_TIMEOUT, LINGER_TIMEOUT, MAX_LINGER_BYTES, READ_TIMEOUT, WRITE_TIMEOUT},
     upload_budget::MAX_SMALL_UPLOAD_BYTES,
@@ -163,8 +164,7 @@ impl ClientConnection {
                 }
                 Err(error) => {
                     let text = format!("{error}; send a request such as GET /map?k=KEY");
-                    self.response_writer(false, ConnectionHeader::Close).write_text(error.status(), text);
-                    return ConnectionAction::DiscardInputAndClose;
+                    return self.reject(error.status(), text);
                 }
             }
         };
@@ -176,9 +176,8 @@ impl ClientConnection {
             (false, _) => ConnectionHeader::Close,
         };
         if let Err(error) = guard::check_host_and_origin(head, self.on_loopback) {
-            api.record_cross_origin_rejection();
-            self.response_writer(false, ConnectionHeader::Close).write_text(StatusCode::FORBIDDEN, error);
-            return ConnectionAction::DiscardInputAndClose;
+            api.local_store.stats.record_cross_origin_rejection();
+            return self.reject(StatusCode::FORBIDDEN, error);
         }
         if std::mem::take(&mut self.is_new) && self.permit.check_overload() || api.check_overload() {
             return self.reject_overloaded();
@@ -199,17 +198,12 @@ impl ClientConnection {
             RequestBody::Owned(bytes) => (bytes.as_slice(), 0),
         };
         let omit_body = head.method() == b"HEAD";
-        let outcome = api.handle(
-            head,
-            body,
-            &mut ResponseWriter {
-                out: output,
-                stats: &api.local_store.stats,
-                omit_body,
-                connection,
-                etag_version: None,
-            },
-        );
+        let stats = &api.local_store.stats;
+        let mut reply = ResponseWriter { out: output, stats, omit_body, connection, etag_version: None };
+        let outcome = api.handle(head, body, &mut reply).unwrap_or_else(|ApiError { status, text }| {
+            reply.write_text(status, text);
+            HandlerOutcome::Complete
+        });
         self.consume_input(consumed);
         // The body no longer counts against the upload budget, so do not keep it while the response waits.
         drop(request_body);
@@ -226,19 +220,9 @@ impl ClientConnection {
             // A client may close its side while it waits for a write, but not during a long poll.
             let is_long_poll = !matches!(deferred, DeferredResponse::Primary { .. });
             let mut output = Output::default();
-            let response = long_poll::respond(
-                deferred,
-                api,
-                ResponseWriter {
-                    out: &mut output,
-                    stats: &api.local_store.stats,
-                    omit_body,
-                    connection,
-                    etag_version: None,
-                },
-            );
+            let reply = ResponseWriter { out: &mut output, stats, omit_body, connection, etag_version: None };
             tokio::select! {
-                () = response => {}
+                () = long_poll::respond(deferred, api, reply) => {}
                 () = self.wait_for_disconnect(), if is_long_poll => return ConnectionAction::Disconnected,
             }
             // One write can wake thousands of watches that were admitted while they needed no memory.
@@ -422,11 +406,8 @@ impl ClientConnection {
         api: &'a ApiServer,
         length: usize,
     ) -> Result<SemaphorePermit<'a>, ConnectionAction> {
-        api.upload_budget.reserve(length).await.map_err(|error| {
-            self.response_writer(false, ConnectionHeader::Close)
-                .write_text(StatusCode::SERVICE_UNAVAILABLE, error);
-            ConnectionAction::DiscardInputAndClose
-        })
+        let permit = api.upload_budget.reserve(length).await;
+        permit.map_err(|error| self.reject(StatusCode::SERVICE_UNAVAILABLE, error))
     }
 
     /// Rejects a large upload while memory is short. Beside a full store, a few of them can reach the limit.
@@ -463,9 +444,7 @@ impl ClientConnection {
                     Err(error) => {
                         let text =
                             format!("{error}; send a Content-Length, or use valid HTTP/1.1 chunked encoding");
-                        self.response_writer(false, ConnectionHeader::Close)
-                            .write_text(StatusCode::BAD_REQUEST, text);
-                        return Err(ConnectionAction::DiscardInputAndClose);
+                        return Err(self.reject(StatusCode::BAD_REQUEST, text));
                     }
                 };
                 self.consume_input(consumed);
@@ -488,18 +467,20 @@ impl ClientConnection {
             Ok(_) => Err(ConnectionAction::Disconnected),
             Err(_) => {
                 let text = "request body stalled for 30 s; send it without pausing";
-                self.response_writer(false, ConnectionHeader::Close)
-                    .write_text(StatusCode::REQUEST_TIMEOUT, text);
-                Err(ConnectionAction::DiscardInputAndClose)
+                Err(self.reject(StatusCode::REQUEST_TIMEOUT, text))
             }
         }
     }
 
+    /// Responds with an error that ends the connection.
+    fn reject(&mut self, status: StatusCode, text: impl Display) -> ConnectionAction {
+        self.response_writer(false, ConnectionHeader::Close).write_text(status, text);
+        ConnectionAction::DiscardInputAndClose
+    }
+
     fn reject_overloaded(&mut self) -> ConnectionAction {
         let text = "the sidecar is short of memory; retry later, or raise its memory limit";
-        self.response_writer(false, ConnectionHeader::Close)
-            .write_text(StatusCode::SERVICE_UNAVAILABLE, text);
-        ConnectionAction::DiscardInputAndClose
+        self.reject(StatusCode::SERVICE_UNAVAILABLE, text)
     }
 
     fn reject_too_large(&mut self, head: &RequestHead) -> ConnectionAction {
@@ -507,8 +488,7 @@ impl ClientConnection {
         let text = format!(
             "value exceeds the limit of {MAX_VALUE_LEN} bytes; store it elsewhere and keep a reference to it here"
         );
-        self.response_writer(false, ConnectionHeader::Close).write_text(StatusCode::PAYLOAD_TOO_LARGE, text);
-        ConnectionAction::DiscardInputAndClose
+        self.reject(StatusCode::PAYLOAD_TOO_LARGE, text)
     }
 }
 

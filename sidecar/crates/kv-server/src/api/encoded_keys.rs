@@ -9,11 +9,8 @@ use gossip::database::{self, DATABASE_COUNT};
 use super::target::ParameterError;
 
 pub(super) fn parse_database(value: &str) -> Result<u8, ParameterError> {
-    value.parse().ok().filter(|number| *number < DATABASE_COUNT).ok_or_else(|| ParameterError::InvalidValue {
-        name: "database",
-        value: value.to_owned(),
-        expected: "a number from 0 to 15",
-    })
+    let number = value.parse().ok().filter(|number| *number < DATABASE_COUNT);
+    number.ok_or_else(|| ParameterError::invalid("database", value, "a number from 0 to 15"))
 }
 
 /// Returns the stored form of the key in a parameter.

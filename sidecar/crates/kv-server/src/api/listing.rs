@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{
-    ApiServer, HandlerOutcome,
+    ApiServer, HandlerOutcome, HandlerResult,
     deferred::DeferredResponse,
     encoded_keys::{format_key, parse_bound, parse_database},
     output::{MAX_BATCH_BYTES, read_pinned},
@@ -41,6 +41,7 @@ const VALUE_SLICE_BYTES: usize = 3 * 4096;
 const PART_SEPARATOR: &[u8] = b"\0part\0";
 
 /// A `/keys` response, which is serialized in parts as the client reads it.
+#[derive(Default)]
 pub(super) struct KeyStream {
     prefix: Vec<u8>,
     after: Option<Vec<u8>>,
@@ -192,53 +193,29 @@ struct ChangeJson<'a> {
     version: Option<String>,
 }
 
-pub(super) fn handle_keys(target: RequestTarget<'_>, reply: &mut ResponseWriter<'_>) -> HandlerOutcome {
+pub(super) fn handle_keys(target: RequestTarget<'_>) -> HandlerResult {
     let mut prefix = Cow::default();
     let mut after = None;
     let mut database = None;
     let mut includes_values = false;
     let mut limit = DEFAULT_PAGE_SIZE;
     for parameter in target.parameters() {
-        let parsed = parameter.map_err(ParameterError::from).and_then(|(name, value)| {
-            match &*name {
-                "prefix" => prefix = value,
-                "after" => after = Some(value),
-                "database" => database = Some(parse_database(&value)?),
-                "values" => {
-                    includes_values = value.parse().map_err(|_| ParameterError::InvalidValue {
-                        name: "values",
-                        value: value.to_string(),
-                        expected: "true or false",
-                    })?;
-                }
-                "limit" => limit = self::parse_limit(&value)?,
-                _ => return Err(ParameterError::Unknown(name.into_owned())),
+        let (name, value) = parameter?;
+        match &*name {
+            "prefix" => prefix = value,
+            "after" => after = Some(value),
+            "database" => database = Some(parse_database(&value)?),
+            "values" => {
+                includes_values =
+                    value.parse().map_err(|_| ParameterError::invalid("values", &value, "true or false"))?;
             }
-            Ok(())
-        });
-        if let Err(error) = parsed {
-            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
-            return HandlerOutcome::Complete;
+            "limit" => limit = parse_limit(&value)?,
+            _ => return Err(ParameterError::Unknown(name.into_owned()).into()),
         }
     }
-    let after = after.map(|after| parse_bound(database, &after)).transpose();
-    let (prefix, after) = match (parse_bound(database, &prefix), after) {
-        (Ok(prefix), Ok(after)) => (prefix, after),
-        (Err(error), _) | (_, Err(error)) => {
-            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
-            return HandlerOutcome::Complete;
-        }
-    };
-    HandlerOutcome::Keys(KeyStream {
-        prefix,
-        after,
-        limit,
-        listed_count: 0,
-        includes_values,
-        unfinished_value: None,
-        sent_bytes: 0,
-        is_complete: false,
-    })
+    let prefix = parse_bound(database, &prefix)?;
+    let after = after.map(|after| parse_bound(database, &after)).transpose()?;
+    Ok(HandlerOutcome::Keys(KeyStream { prefix, after, limit, includes_values, ..KeyStream::default() }))
 }
 
 /// Handles `/changes`. With an `after` parameter, waits until a key changes after that revision and responds
@@ -247,38 +224,27 @@ pub(super) fn handle_changes(
     api: &ApiServer,
     target: RequestTarget<'_>,
     reply: &mut ResponseWriter<'_>,
-) -> HandlerOutcome {
+) -> HandlerResult {
     let mut prefix = Cow::default();
     let mut since = None;
     let mut wait_timeout = DEFAULT_WATCH_TIMEOUT;
     for parameter in target.parameters() {
-        let parsed = parameter.map_err(ParameterError::from).and_then(|(name, value)| {
-            match &*name {
-                "prefix" => prefix = value,
-                "after" => since = Some(parse_revision(&value)?),
-                "timeout" => wait_timeout = parse_timeout(&value)?,
-                _ => return Err(ParameterError::Unknown(name.into_owned())),
-            }
-            Ok(())
-        });
-        if let Err(error) = parsed {
-            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
-            return HandlerOutcome::Complete;
+        let (name, value) = parameter?;
+        match &*name {
+            "prefix" => prefix = value,
+            "after" => since = Some(parse_revision(&value)?),
+            "timeout" => wait_timeout = parse_timeout(&value)?,
+            _ => return Err(ParameterError::Unknown(name.into_owned()).into()),
         }
     }
     api.local_store.node().watch_prefix(api.local_store.now(), prefix.as_bytes());
     let Some(since) = since else {
-        write_json(
-            &ChangesResponse { revision: api.local_store.node().revision(), changes: Vec::new() },
-            reply,
-        );
-        return HandlerOutcome::Complete;
+        let revision = api.local_store.node().revision();
+        write_json(&ChangesResponse { revision, changes: Vec::new() }, reply);
+        return Ok(HandlerOutcome::Complete);
     };
-    HandlerOutcome::Deferred(DeferredResponse::Changes {
-        since,
-        prefix: prefix.into_owned(),
-        deadline: Instant::now() + wait_timeout,
-    })
+    let deadline = Instant::now() + wait_timeout;
+    Ok(DeferredResponse::Changes { since, prefix: prefix.into_owned(), deadline }.into())
 }
 
 pub(super) fn handle_status(api: &ApiServer, reply: &mut ResponseWriter<'_>) {
@@ -323,19 +289,12 @@ pub(super) fn write_json(value: &impl Serialize, reply: &mut ResponseWriter<'_>)
 }
 
 fn parse_limit(value: &str) -> Result<usize, ParameterError> {
-    value.parse().ok().filter(|limit| (1..=MAX_PAGE_SIZE).contains(limit)).ok_or_else(|| {
-        ParameterError::InvalidValue {
-            name: "limit",
-            value: value.to_owned(),
-            expected: "a number from 1 to 10000",
-        }
-    })
+    let limit = value.parse().ok().filter(|limit| (1..=MAX_PAGE_SIZE).contains(limit));
+    limit.ok_or_else(|| ParameterError::invalid("limit", value, "a number from 1 to 10000"))
 }
 
 fn parse_revision(value: &str) -> Result<u64, ParameterError> {
-    value.parse().map_err(|_| ParameterError::InvalidValue {
-        name: "after",
-        value: value.to_owned(),
-        expected: "the revision of the previous response",
-    })
+    value
+        .parse()
+        .map_err(|_| ParameterError::invalid("after", value, "the revision of the previous response"))
 }

@@ -8,13 +8,13 @@ use sidecar_http_types::message::RequestHead;
 use tokio::time::Instant;
 
 use super::{
-    ApiServer, HandlerOutcome,
+    ApiServer, HandlerOutcome, HandlerResult,
     conditional_write::ConditionalWrite,
     conditions::{Precondition, client_version, evaluate_preconditions, is_conditional},
     deferred::DeferredResponse,
     encoded_keys::{parse_database, parse_key},
     redis::import_part,
-    reply::{OCTET_STREAM, ResponseWriter, status_for_error},
+    reply::{ApiError, OCTET_STREAM, ResponseWriter},
     target::{ParameterError, RequestTarget, parse_timeout},
 };
 use crate::local::LocalStore;
@@ -99,25 +99,16 @@ pub(super) fn handle_value(
     target: RequestTarget<'_>,
     head: &RequestHead,
     reply: &mut ResponseWriter<'_>,
-) -> HandlerOutcome {
-    let parameters = match KeyParams::parse(target) {
-        Ok(KeyParams { replicas: Some(_), .. }) => Err(ParameterError::Unknown("wait".to_owned())),
-        Ok(KeyParams { ttl: Some(_), .. }) => Err(ParameterError::Unknown("ttl".to_owned())),
-        other => other,
+) -> HandlerResult {
+    let (key, timeout) = match KeyParams::parse(target)? {
+        KeyParams { replicas: Some(_), .. } => return Err(ParameterError::Unknown("wait".to_owned()).into()),
+        KeyParams { ttl: Some(_), .. } => return Err(ParameterError::Unknown("ttl".to_owned()).into()),
+        KeyParams { mut keys, timeout, .. } if keys.len() == 1 => (keys.swap_remove(0), timeout),
+        _ => return Err(ApiError::invalid("exactly one key is required; specify ?k=KEY once")),
     };
-    let (key, timeout) = match parameters.map(|parameters| (parameters.keys, parameters.timeout)) {
-        Ok((mut keys, timeout)) if keys.len() == 1 => (keys.swap_remove(0), timeout),
-        Ok(_) => {
-            reply.write_text(
-                StatusCode::UNPROCESSABLE_ENTITY,
-                "exactly one key is required; specify ?k=KEY once",
-            );
-            return HandlerOutcome::Complete;
-        }
-        Err(error) => {
-            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
-            return HandlerOutcome::Complete;
-        }
+    let wait_for_change = |client_version, timeout| {
+        let deadline = Instant::now() + timeout;
+        Ok(DeferredResponse::Value { key: key.to_string(), client_version, deadline }.into())
     };
     let node = api.local_store.node();
     let value = node.get(key.as_bytes());
@@ -125,38 +116,21 @@ pub(super) fn handle_value(
     if let Some(timeout) = timeout
         && !(node.readiness().is_ready() && node.can_answer_for(key.as_bytes()))
     {
-        let deadline = Instant::now() + timeout;
-        return HandlerOutcome::Deferred(DeferredResponse::Value {
-            key: key.into_owned(),
-            client_version: client_version(head),
-            deadline,
-        });
+        return wait_for_change(client_version(head), timeout);
     }
     match (evaluate_preconditions(head, version), timeout) {
         (Precondition::Passed, Some(timeout)) if version.is_none() && client_version(head).is_none() => {
-            let deadline = Instant::now() + timeout;
-            return HandlerOutcome::Deferred(DeferredResponse::Value {
-                key: key.into_owned(),
-                client_version: None,
-                deadline,
-            });
+            return wait_for_change(None, timeout);
         }
         (Precondition::Passed, _) => write_value(&node, &key, value, reply),
-        (Precondition::NotModified, Some(timeout)) => {
-            let deadline = Instant::now() + timeout;
-            return HandlerOutcome::Deferred(DeferredResponse::Value {
-                key: key.into_owned(),
-                client_version: version,
-                deadline,
-            });
-        }
+        (Precondition::NotModified, Some(timeout)) => return wait_for_change(version, timeout),
         (Precondition::NotModified, None) => {
             reply.etag_version = version;
             reply.write_empty(StatusCode::NOT_MODIFIED);
         }
         (Precondition::Failed, _) => reply.write_empty(StatusCode::PRECONDITION_FAILED),
     }
-    HandlerOutcome::Complete
+    Ok(HandlerOutcome::Complete)
 }
 
 pub(super) fn handle_put(
@@ -165,82 +139,46 @@ pub(super) fn handle_put(
     head: &RequestHead,
     value: &[u8],
     reply: &mut ResponseWriter<'_>,
-) -> HandlerOutcome {
+) -> HandlerResult {
     // RFC 9110 requires rejecting a partial PUT, because the client would expect the rest of the value to be
     // preserved.
     if head.fields.get("content-range").is_some() {
         let text = "partial writes are not supported; send the whole value without Content-Range";
-        reply.write_text(StatusCode::BAD_REQUEST, text);
-        return HandlerOutcome::Complete;
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, text));
     }
-    let KeyParams { keys, replicas, timeout, ttl, database } = match KeyParams::parse_for_put(target) {
-        Ok(parameters) => parameters,
-        Err(error) => {
-            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
-            return HandlerOutcome::Complete;
-        }
-    };
+    let KeyParams { keys, replicas, timeout, ttl, database } = KeyParams::parse_for_put(target)?;
     // If the request has several keys, use the first, as the k8s-gossipcar API that `/map` emulates does.
-    let Some(key) = keys.first() else {
-        reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, MISSING_KEY_MESSAGE);
-        return HandlerOutcome::Complete;
-    };
-    let key = match parse_key(database, key) {
-        Ok(key) => key,
-        Err(error) => {
-            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
-            return HandlerOutcome::Complete;
-        }
-    };
+    let key = parse_key(database, keys.first().ok_or_else(|| ApiError::invalid(MISSING_KEY_MESSAGE))?)?;
     if Generation::from_head(value).is_some() {
-        write_store_error(&WriteError::ReservedValue, reply);
-        return HandlerOutcome::Complete;
+        return Err(WriteError::ReservedValue.into());
     }
     let mut node = api.local_store.node();
     if is_conditional(head) && node.may_have_peers() {
-        return defer_to_primary(
-            ConditionalWrite::new(head, vec![key.into_owned()], value, ttl),
-            replicas,
-            timeout,
-        );
+        let write = ConditionalWrite::new(head, vec![key.into_owned()], value, ttl);
+        return Ok(DeferredResponse::Primary { write, replicas, deadline: write_deadline(timeout) }.into());
     }
-    if evaluate_preconditions(head, node.get(&key).map(|value| value.version)) != Precondition::Passed {
-        drop(node);
-        write_precondition_failed(reply);
-        return HandlerOutcome::Complete;
-    }
+    check_preconditions(&node, head, &key)?;
     if let Some(imported) = import_part(&mut node, api.local_store.now(), &key, value) {
         drop(node);
         api.local_store.on_node_changed();
-        match imported {
-            Ok(()) => reply.write_empty(StatusCode::NO_CONTENT),
-            Err(error) => write_store_error(&error, reply),
-        }
-        return HandlerOutcome::Complete;
+        imported?;
+        reply.write_empty(StatusCode::NO_CONTENT);
+        return Ok(HandlerOutcome::Complete);
     }
     let written = node.put_with_ttl(api.local_store.now(), &key, value, WriteCondition::Always, ttl);
     drop(node);
     api.local_store.on_node_changed();
-    match written {
-        Ok(written) => {
-            let status = if written.created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
-            let etag = written.client_visible_version;
-            reply.etag_version = Some(etag);
-            if let Some(replicas) = replicas {
-                let deadline = Instant::now() + timeout.unwrap_or(DEFAULT_REPLICATION_TIMEOUT);
-                let waits = vec![WriteWait::new(api.local_store.now(), &key, written, replicas)];
-                return HandlerOutcome::Deferred(DeferredResponse::Replication {
-                    waits,
-                    etag: Some(etag),
-                    status,
-                    deadline,
-                });
-            }
-            reply.write_empty(status);
-        }
-        Err(error) => write_store_error(&error, reply),
+    let written = written?;
+    let status = if written.created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
+    let etag = Some(written.client_visible_version);
+    reply.etag_version = etag;
+    if let Some(replicas) = replicas {
+        let deadline = write_deadline(timeout);
+        let waits = vec![WriteWait::new(api.local_store.now(), &key, written, replicas)];
+        return Ok(DeferredResponse::Replication { waits, etag, status, deadline }.into());
     }
-    HandlerOutcome::Complete
+    reply.write_empty(status);
+    Ok(HandlerOutcome::Complete)
 }
 
 /// Drops the cached value that a PUT would have replaced, if its body were not too large to read.
@@ -261,19 +199,14 @@ pub(super) fn handle_increment(
     target: RequestTarget<'_>,
     body: &[u8],
     reply: &mut ResponseWriter<'_>,
-) {
+) -> HandlerResult {
     let amount = if body.is_empty() { Some(1) } else { gossip::parse_integer(body.trim_ascii()) };
-    let parameters = KeyParams::parse(target);
-    let (key, amount, ttl) = match (&parameters, amount) {
-        (Ok(KeyParams { keys, replicas: None, timeout: None, ttl, .. }), Some(amount)) if keys.len() == 1 => {
-            (keys[0].as_bytes(), amount, *ttl)
-        }
-        (Err(error), _) => return reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error),
-        _ => {
-            let text = "specify ?k=KEY once, optionally with a ttl, and send an integer or an empty body";
-            return reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, text);
-        }
+    let KeyParams { keys, replicas, timeout, ttl, .. } = KeyParams::parse(target)?;
+    let ([key], None, None, Some(amount)) = (keys.as_slice(), replicas, timeout, amount) else {
+        let text = "specify ?k=KEY once, optionally with a ttl, and send an integer or an empty body";
+        return Err(ApiError::invalid(text));
     };
+    let key = key.as_bytes();
     let now = api.local_store.now();
     let mut node = api.local_store.node();
     let total =
@@ -283,10 +216,8 @@ pub(super) fn handle_increment(
         });
     drop(node);
     api.local_store.on_node_changed();
-    match total {
-        Ok(total) => reply.write_text(StatusCode::OK, total),
-        Err(error) => write_store_error(&error, reply),
-    }
+    reply.write_text(StatusCode::OK, total?);
+    Ok(HandlerOutcome::Complete)
 }
 
 /// Deletes the keys, and responds with 204 if at least one existed.
@@ -295,33 +226,21 @@ pub(super) fn handle_delete(
     target: RequestTarget<'_>,
     head: &RequestHead,
     reply: &mut ResponseWriter<'_>,
-) -> HandlerOutcome {
-    let parameters = match KeyParams::parse(target) {
-        Ok(KeyParams { ttl: Some(_), .. }) => Err("DELETE does not support ttl; remove it".to_owned()),
-        Ok(KeyParams { keys, .. }) if keys.is_empty() => Err(MISSING_KEY_MESSAGE.to_owned()),
-        other => other.map_err(|error| error.to_string()),
-    };
-    let KeyParams { keys, replicas, timeout, .. } = match parameters {
-        Ok(parameters) => parameters,
-        Err(text) => {
-            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, text);
-            return HandlerOutcome::Complete;
-        }
-    };
+) -> HandlerResult {
+    let KeyParams { keys, replicas, timeout, ttl, .. } = KeyParams::parse(target)?;
+    if ttl.is_some() {
+        return Err(ApiError::invalid("DELETE does not support ttl; remove it"));
+    }
+    if keys.is_empty() {
+        return Err(ApiError::invalid(MISSING_KEY_MESSAGE));
+    }
     let mut node = api.local_store.node();
     if is_conditional(head) && node.may_have_peers() {
         let keys = keys.into_iter().map(|key| key.into_owned().into_bytes()).collect();
-        return defer_to_primary(ConditionalWrite::new(head, keys, &[], None), replicas, timeout);
+        let write = ConditionalWrite::new(head, keys, &[], None);
+        return Ok(DeferredResponse::Primary { write, replicas, deadline: write_deadline(timeout) }.into());
     }
-    let precondition_holds = |key: &Cow<'_, str>| {
-        evaluate_preconditions(head, node.get(key.as_bytes()).map(|value| value.version))
-            == Precondition::Passed
-    };
-    if !keys.iter().all(precondition_holds) {
-        drop(node);
-        write_precondition_failed(reply);
-        return HandlerOutcome::Complete;
-    }
+    keys.iter().try_for_each(|key| check_preconditions(&node, head, key.as_bytes()))?;
     let now = api.local_store.now();
     let existed = keys.iter().any(|key| node.get(key.as_bytes()).is_some());
     let status = if existed { StatusCode::NO_CONTENT } else { StatusCode::NOT_FOUND };
@@ -335,20 +254,13 @@ pub(super) fn handle_delete(
     });
     drop(node);
     api.local_store.on_node_changed();
-    match deleted {
-        Err(error) => write_store_error(&error, reply),
-        Ok(()) if waits.is_empty() => write_outcome(status, reply),
-        Ok(()) => {
-            let deadline = Instant::now() + timeout.unwrap_or(DEFAULT_REPLICATION_TIMEOUT);
-            return HandlerOutcome::Deferred(DeferredResponse::Replication {
-                waits,
-                etag: None,
-                status,
-                deadline,
-            });
-        }
+    deleted?;
+    if !waits.is_empty() {
+        let deadline = write_deadline(timeout);
+        return Ok(DeferredResponse::Replication { waits, etag: None, status, deadline }.into());
     }
-    HandlerOutcome::Complete
+    write_outcome(status, reply);
+    Ok(HandlerOutcome::Complete)
 }
 
 /// Writes the response to a PUT or DELETE that the store has accepted.
@@ -359,22 +271,16 @@ pub(super) fn write_outcome(status: StatusCode, reply: &mut ResponseWriter<'_>) 
     }
 }
 
-fn write_precondition_failed(reply: &mut ResponseWriter<'_>) {
+fn check_preconditions(node: &Node, head: &RequestHead, key: &[u8]) -> Result<(), ApiError> {
     let text = "the key's current version does not satisfy the precondition; read it again before retrying";
-    reply.write_text(StatusCode::PRECONDITION_FAILED, text);
+    match evaluate_preconditions(head, node.get(key).map(|value| value.version)) {
+        Precondition::Passed => Ok(()),
+        _ => Err(ApiError::new(StatusCode::PRECONDITION_FAILED, text)),
+    }
 }
 
-fn write_store_error(error: &WriteError, reply: &mut ResponseWriter<'_>) {
-    reply.write_text(status_for_error(error), error);
-}
-
-fn defer_to_primary(
-    write: ConditionalWrite,
-    replicas: Option<Replicas>,
-    timeout: Option<Duration>,
-) -> HandlerOutcome {
-    let deadline = Instant::now() + timeout.unwrap_or(DEFAULT_REPLICATION_TIMEOUT);
-    HandlerOutcome::Deferred(DeferredResponse::Primary { write, replicas, deadline })
+fn write_deadline(timeout: Option<Duration>) -> Instant {
+    Instant::now() + timeout.unwrap_or(DEFAULT_REPLICATION_TIMEOUT)
 }
 
 pub(super) fn write_value(
@@ -413,12 +319,8 @@ impl<'a> KeyParams<'a> {
                 "wait" => {
                     let count =
                         value.parse().ok().filter(|count| (1..=MAX_REPLICAS_TO_WAIT_FOR).contains(count));
-                    let expected_text = "a number of peers, from 1 to 1000, or all";
-                    let invalid = || ParameterError::InvalidValue {
-                        name: "wait",
-                        value: value.into_owned(),
-                        expected: expected_text,
-                    };
+                    let expected = "a number of peers, from 1 to 1000, or all";
+                    let invalid = || ParameterError::invalid("wait", &value, expected);
                     params.replicas = Some(Replicas::AtLeast(count.ok_or_else(invalid)?));
                 }
                 "timeout" => params.timeout = Some(parse_timeout(&value)?),
@@ -434,9 +336,6 @@ impl<'a> KeyParams<'a> {
 /// Parses the `ttl` parameter: the time until a value expires unless it is written again.
 fn parse_ttl(value: &str) -> Result<Duration, ParameterError> {
     let duration = value.parse().ok().map(crds::units::Duration::as_std);
-    duration.filter(|duration| *duration >= MIN_TTL).ok_or_else(|| ParameterError::InvalidValue {
-        name: "ttl",
-        value: value.to_owned(),
-        expected: "a duration of at least 1s, such as 30s",
-    })
+    let duration = duration.filter(|duration| *duration >= MIN_TTL);
+    duration.ok_or_else(|| ParameterError::invalid("ttl", value, "a duration of at least 1s, such as 30s"))
 }

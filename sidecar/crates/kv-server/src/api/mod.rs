@@ -47,8 +47,12 @@ use tokio::{sync::Notify, task::JoinSet};
 pub use self::backends::ListenerBackends;
 pub(super) use self::executor::execute_requests;
 use self::{
-    backends::BackendsCache, deferred::DeferredResponse, listing::KeyStream, reply::ResponseWriter,
-    target::RequestTarget, upload_budget::UploadBudget,
+    backends::BackendsCache,
+    deferred::DeferredResponse,
+    listing::KeyStream,
+    reply::{ApiError, ResponseWriter},
+    target::RequestTarget,
+    upload_budget::UploadBudget,
 };
 use super::{local::LocalStore, metrics::Operation};
 
@@ -78,6 +82,7 @@ pub(super) struct ApiServer {
 }
 
 /// The outcome of handling a request.
+#[derive(derive_more::From)]
 enum HandlerOutcome {
     /// The response has been written.
     Complete,
@@ -86,6 +91,8 @@ enum HandlerOutcome {
     /// The response is a listing that has yet to be written.
     Keys(KeyStream),
 }
+
+type HandlerResult = Result<HandlerOutcome, ApiError>;
 
 /// Keeps a connection's waker registered for drain notifications until dropped.
 struct DrainRegistration {
@@ -138,7 +145,7 @@ pub(super) async fn run(
 }
 
 impl ApiServer {
-    fn handle(&self, head: &RequestHead, body: &[u8], reply: &mut ResponseWriter<'_>) -> HandlerOutcome {
+    fn handle(&self, head: &RequestHead, body: &[u8], reply: &mut ResponseWriter<'_>) -> HandlerResult {
         let target = RequestTarget::parse(head.path());
         let stats = &self.local_store.stats;
         self.local_store.node().expire_values(self.local_store.now());
@@ -161,11 +168,11 @@ impl ApiServer {
             }
             (b"/increment", b"POST") => {
                 stats.record_request(Operation::Put);
-                map::handle_increment(self, target, body, reply)
+                return map::handle_increment(self, target, body, reply);
             }
             (b"/keys", b"GET" | b"HEAD") => {
                 stats.record_request(Operation::List);
-                return listing::handle_keys(target, reply);
+                return listing::handle_keys(target);
             }
             (b"/changes", b"GET" | b"HEAD") => {
                 stats.record_request(Operation::Watch);
@@ -185,12 +192,7 @@ impl ApiServer {
                 reply.write_text(StatusCode::NOT_FOUND, text);
             }
         }
-        HandlerOutcome::Complete
-    }
-
-    /// Counts a request rejected because of its `Host` or `Origin` header.
-    fn record_cross_origin_rejection(&self) {
-        self.local_store.stats.record_cross_origin_rejection();
+        Ok(HandlerOutcome::Complete)
     }
 
     /// Returns `true`, and counts a rejection, if there is no memory for more work on an open connection.

@@ -6,7 +6,7 @@ use std::{fmt::Display, io::Write as _};
 use gossip::{Version, WriteError};
 use http::StatusCode;
 
-use super::output::Output;
+use super::{output::Output, target::ParameterError};
 use crate::{call_errors::CallError, metrics::StoreStats};
 
 pub(super) const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
@@ -138,6 +138,35 @@ impl ResponseWriter<'_> {
             ConnectionHeader::KeepAlive => b"Connection: keep-alive\r\n\r\n",
             ConnectionHeader::Close => b"Connection: close\r\n\r\n",
         });
+    }
+}
+
+/// A request that has failed, with the status and the line of text to respond with.
+pub(super) struct ApiError {
+    pub(super) status: StatusCode,
+    pub(super) text: String,
+}
+
+impl ApiError {
+    pub(super) fn new(status: StatusCode, text: impl Display) -> Self {
+        Self { status, text: text.to_string() }
+    }
+
+    /// Rejects a request whose parameters make no sense.
+    pub(super) fn invalid(text: impl Display) -> Self {
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, text)
+    }
+}
+
+impl From<ParameterError> for ApiError {
+    fn from(error: ParameterError) -> Self {
+        Self::invalid(error)
+    }
+}
+
+impl From<WriteError> for ApiError {
+    fn from(error: WriteError) -> Self {
+        Self::new(status_for_error(&error), error)
     }
 }
 

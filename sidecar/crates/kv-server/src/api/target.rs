@@ -14,26 +14,25 @@ pub(super) struct RequestTarget<'a> {
     query: &'a [u8],
 }
 
-/// An error in the encoding of the query string.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum QueryDecodeError {
+/// A malformed, invalid or unknown query parameter.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ParameterError {
     #[error("a % in the query is not followed by two hexadecimal digits; use %25 for a literal %")]
     InvalidEscape,
     #[error("the query is not UTF-8; encode keys as UTF-8, then percent-encode them")]
     InvalidUtf8,
-}
-
-/// A malformed, invalid or unknown query parameter.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ParameterError {
-    #[error(transparent)]
-    Decode(#[from] QueryDecodeError),
     #[error("invalid parameter {name}={value}; expected {expected}")]
     InvalidValue { name: &'static str, value: String, expected: &'static str },
     #[error("unknown parameter {0:?}; remove it, or encode & in keys as %26")]
     Unknown(String),
     #[error("a key is not in base64; encode it, or remove the parameter database")]
     NotBase64,
+}
+
+impl ParameterError {
+    pub(super) fn invalid(name: &'static str, value: &str, expected: &'static str) -> Self {
+        Self::InvalidValue { name, value: value.to_owned(), expected }
+    }
 }
 
 impl<'a> RequestTarget<'a> {
@@ -49,7 +48,7 @@ impl<'a> RequestTarget<'a> {
     /// Iterates over the decoded name-value pairs in order. A parameter without `=` has an empty value.
     pub(super) fn parameters(
         self,
-    ) -> impl Iterator<Item = Result<(Cow<'a, str>, Cow<'a, str>), QueryDecodeError>> + Clone {
+    ) -> impl Iterator<Item = Result<(Cow<'a, str>, Cow<'a, str>), ParameterError>> + Clone {
         self.query.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()).map(|pair| {
             let at = memchr::memchr(b'=', pair).unwrap_or(pair.len());
             Ok((form_decode(&pair[..at])?, form_decode(pair.get(at + 1..).unwrap_or_default())?))
@@ -58,28 +57,25 @@ impl<'a> RequestTarget<'a> {
 }
 
 /// Decodes percent escapes and `+`.
-fn form_decode(bytes: &[u8]) -> Result<Cow<'_, str>, QueryDecodeError> {
+fn form_decode(bytes: &[u8]) -> Result<Cow<'_, str>, ParameterError> {
     if memchr::memchr2(b'%', b'+', bytes).is_none() {
-        return std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|_| QueryDecodeError::InvalidUtf8);
+        return std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|_| ParameterError::InvalidUtf8);
     }
     let starts_with_two_digits =
         |rest: &[u8]| rest.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
     if !bytes.split(|byte| *byte == b'%').skip(1).all(starts_with_two_digits) {
-        return Err(QueryDecodeError::InvalidEscape);
+        return Err(ParameterError::InvalidEscape);
     }
     let spaced: Vec<u8> = bytes.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
     let decoded = percent_decode(&spaced).collect();
-    String::from_utf8(decoded).map(Cow::Owned).map_err(|_| QueryDecodeError::InvalidUtf8)
+    String::from_utf8(decoded).map(Cow::Owned).map_err(|_| ParameterError::InvalidUtf8)
 }
 
 /// Parses the `timeout` parameter, which uses the same duration syntax as the configuration.
 pub(super) fn parse_timeout(value: &str) -> Result<Duration, ParameterError> {
     let duration = value.parse().ok().map(crds::units::Duration::as_std);
-    duration.filter(|duration| *duration <= MAX_WAIT_TIMEOUT).ok_or_else(|| ParameterError::InvalidValue {
-        name: "timeout",
-        value: value.to_owned(),
-        expected: "a duration such as 30s, up to 5m",
-    })
+    let duration = duration.filter(|duration| *duration <= MAX_WAIT_TIMEOUT);
+    duration.ok_or_else(|| ParameterError::invalid("timeout", value, "a duration such as 30s, up to 5m"))
 }
 
 #[cfg(test)]
@@ -88,14 +84,14 @@ mod tests {
 
     use super::*;
 
-    fn parameters(target: &str) -> Result<Vec<(String, String)>, QueryDecodeError> {
+    fn parameters(target: &str) -> Result<Vec<(String, String)>, ParameterError> {
         let parameters = RequestTarget::parse(target.as_bytes()).parameters();
         parameters.map(|pair| pair.map(|(name, value)| (name.into_owned(), value.into_owned()))).collect()
     }
 
     #[test]
     fn decodes_form_encoded_parameters() {
-        let pairs = |list: &[(&str, &str)]| -> Result<Vec<(String, String)>, QueryDecodeError> {
+        let pairs = |list: &[(&str, &str)]| -> Result<Vec<(String, String)>, ParameterError> {
             Ok(list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
         };
         for (target, expected) in [
@@ -106,10 +102,10 @@ mod tests {
             ("/map?k=/a/b=c?d#e", pairs(&[("k", "/a/b=c?d")])),
             ("/map?k=a+b%20c%2Bd%c3%A4", pairs(&[("k", "a b c+d\u{e4}")])),
             ("/map?k", pairs(&[("k", "")])),
-            ("/map?k=%", Err(QueryDecodeError::InvalidEscape)),
-            ("/map?k=%4", Err(QueryDecodeError::InvalidEscape)),
-            ("/map?k=%+1", Err(QueryDecodeError::InvalidEscape)),
-            ("/map?k=%ff", Err(QueryDecodeError::InvalidUtf8)),
+            ("/map?k=%", Err(ParameterError::InvalidEscape)),
+            ("/map?k=%4", Err(ParameterError::InvalidEscape)),
+            ("/map?k=%+1", Err(ParameterError::InvalidEscape)),
+            ("/map?k=%ff", Err(ParameterError::InvalidUtf8)),
         ] {
             assert_eq!(parameters(target), expected, "{target}");
         }

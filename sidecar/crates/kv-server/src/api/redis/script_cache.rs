@@ -44,7 +44,5 @@ impl ScriptCache {
 }
 
 pub(super) fn digest(source: &[u8]) -> String {
-    let digest = ring::digest::digest(&SHA1_FOR_LEGACY_USE_ONLY, source);
-    let digits = digest.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+    hex::encode(ring::digest::digest(&SHA1_FOR_LEGACY_USE_ONLY, source))
 }
