@@ -59,11 +59,16 @@ USER 65532:65532
 
 FROM docker.io/mambaorg/micromamba:2.3.2 AS client-packages
 ARG CONDA_PLATFORM=linux-64
+ARG CLIENT=helm
 # Installing a package could patch its program, and macOS would then reject the signature.
-RUN CONDA_OVERRIDE_OSX=14 CONDA_PKGS_DIRS=/tmp/packages micromamba create --yes --download-only --no-deps \
-      --override-channels --channel conda-forge --platform "$CONDA_PLATFORM" --prefix /tmp/unused \
-      kubernetes-client=1.34 kubernetes-helm=4.2 \
-    && mkdir /tmp/out && cp $(find /tmp/packages -path '*/bin/kubectl' -o -path '*/bin/helm') /tmp/out/
+RUN case $CLIENT in \
+      helm) package=kubernetes-helm=4.2 ;; \
+      kubectl) package=kubernetes-client=1.34 ;; \
+      *) echo "CLIENT must be helm or kubectl" >&2; exit 1 ;; \
+    esac \
+    && CONDA_OVERRIDE_OSX=14 CONDA_PKGS_DIRS=/tmp/packages micromamba create --yes --download-only --no-deps \
+      --override-channels --channel conda-forge --platform "$CONDA_PLATFORM" --prefix /tmp/unused "$package" \
+    && mkdir /tmp/out && cp $(find /tmp/packages -path "*/bin/$CLIENT") /tmp/out/
 
 # The demo copies the next two stages to the user's machine, with `--output`.
 FROM scratch AS clients

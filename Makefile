@@ -102,6 +102,8 @@ lint-scripts:
 	hack/with-tools hack/check-imports
 	hack/check-licenses
 	hack/check-shell
+	hack/check-portable
+	e2e/cluster/laptop/test
 	hack/suites check
 	hack/test-qualify
 	e2e/bench/test-report

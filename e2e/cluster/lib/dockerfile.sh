@@ -5,7 +5,9 @@
 choose_demo_build() {
   if [[ -n ${DEMO_BUILD:-} ]]; then
     echo "$DEMO_BUILD"
-  elif ! is_linux || [[ -z ${IMAGES_BIN:-} && $(choose_provider) != source && $(choose_builder) == docker ]]; then
+  elif ! is_linux; then
+    echo container
+  elif [[ -z ${IMAGES_BIN:-} && $(choose_provider) != source ]] && { ! have cargo || [[ $(choose_builder) == docker ]]; }; then
     echo container
   else
     echo host
@@ -25,25 +27,42 @@ export_stage() {
     die "failed to build the stage $1 of the Dockerfile:" "$(tail -18 <<<"$output")"
 }
 
-# export_clients NAME...: downloads kubectl and Helm for this machine, and prints a directory with the named ones.
-export_clients() {
-  local platform directory name
+# Prints conda's name for this machine's platform, or nothing if it has no clients.
+conda_platform() {
   case $(uname -s)/$(host_architecture) in
-    Darwin/amd64) platform=osx-64 ;;
-    Darwin/arm64) platform=osx-arm64 ;;
-    Linux/amd64) platform=linux-64 ;;
-    Linux/arm64) platform=linux-aarch64 ;;
-    *) die "cannot download $* for this machine" "install kubectl and Helm 3.8 or newer" ;;
+    Darwin/amd64) echo osx-64 ;;
+    Darwin/arm64) echo osx-arm64 ;;
+    Linux/amd64) echo linux-64 ;;
+    Linux/arm64) echo linux-aarch64 ;;
   esac
+}
+
+# describe_unavailable_client NAME: prints what to install, unless conda-forge has the client for this machine.
+describe_unavailable_client() {
+  case $1/$(conda_platform) in
+    kubectl/linux-64 | kubectl/osx-arm64 | helm/?*) ;;
+    kubectl/*) echo "kubectl cannot be downloaded for this machine: install it from https://kubernetes.io/docs/tasks/tools" ;;
+    *) echo "Helm cannot be downloaded for this machine: install version 3.8 or newer from https://helm.sh" ;;
+  esac
+}
+
+# export_clients NAME...: downloads kubectl, Helm or both for this machine, and prints their directory.
+export_clients() {
+  local platform directory name fault
+  platform=$(conda_platform)
   # Docker from Snap cannot write to hidden directories, such as the cache.
   directory=$IMAGES/clients/$platform
-  if [[ ! -d $directory ]]; then
-    say "downloading kubectl and Helm; to skip this, install them yourself"
-    export_stage clients "$directory.part" --build-arg "CONDA_PLATFORM=$platform"
-    mv "$directory.part" "$directory"
-  fi
-  mkdir -p "$directory/bin"
-  for name in "$@"; do ln -sf "../$name" "$directory/bin/$name"; done
+  for name in "$@"; do
+    [[ ! -x $directory/$name ]] || continue
+    fault=$(describe_unavailable_client "$name")
+    [[ -z $fault ]] || die "$fault"
+    say "downloading $name; to skip this, install it yourself"
+    export_stage clients "$directory/part" --build-arg "CONDA_PLATFORM=$platform" --build-arg "CLIENT=$name"
+    mv "$directory/part/$name" "$directory"
+  done
+  rm -rf "${directory:?}/bin"
+  mkdir "$directory/bin"
+  for name in "$@"; do ln -s "../$name" "$directory/bin/$name"; done
   (cd "$directory/bin" && pwd)
 }
 

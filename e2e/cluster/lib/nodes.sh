@@ -2,7 +2,6 @@
 # The nodes of a source cluster. node1 shares a network namespace with the control plane and routes between the
 # other nodes, each of which has its own namespace and a veth link to node1.
 
-MAX_NODES=9
 DISCONNECT_TABLE=sidecar-operator-disconnect
 
 node_count() { cat "$RUN_DIR/node-count" 2>/dev/null || echo 1; }

@@ -2,6 +2,8 @@
 # The options of a source cluster: its IP families and its number of nodes. `up` saves them in the run directory, so
 # other scripts do not need the variables.
 
+MAX_NODES=9
+
 has_options() { [[ -n ${CLUSTER_IP_FAMILY:-}${CLUSTER_NODES:-} ]]; }
 
 check_options() {

@@ -1,17 +1,14 @@
 # shellcheck shell=bash
-# Selects the cluster provider: `given` if KUBECONFIG points to an external cluster, else `kind` if available,
+# Selects the cluster provider: `given` if KUBECONFIG points to an external cluster, else `kind` if installed,
 # else `source`. The choice is saved in the run directory, so that down and control act on the cluster that up
 # started.
-
-# Checks that the container engine is running, not just that its client is installed.
-engine_responds() { succeeds_within 20 "$1" info; }
 
 choose_provider() {
   if [[ -n ${KUBECONFIG:-} && $KUBECONFIG != "$RUN_DIR/kubeconfig" ]]; then
     echo given
   elif [[ -f $RUN_DIR/provider ]]; then
     cat "$RUN_DIR/provider"
-  elif ! has_options && have kind && { engine_responds docker || engine_responds podman; }; then
+  elif ! has_options && have kind && have_engine; then
     echo kind
   else
     echo source
