@@ -19,11 +19,14 @@ pub(super) struct Finding {
     pub(super) severity: Severity,
     #[serde(rename = "message")]
     pub(super) text: String,
+    /// Whether calls would fail, which `--allow outage` permits.
+    #[serde(skip)]
+    pub(super) is_outage: bool,
 }
 
 impl Finding {
     pub(super) fn new(severity: Severity, text: impl Into<String>) -> Self {
-        Self { severity, text: text.into() }
+        Self { severity, text: text.into(), is_outage: false }
     }
 
     pub(super) fn ok(text: impl Into<String>) -> Self {
@@ -46,7 +49,7 @@ impl Finding {
     }
 
     pub(super) fn prefixed(&self, prefix: &str) -> Self {
-        Self::new(self.severity, format!("{prefix}{}", self.text))
+        Self { text: format!("{prefix}{}", self.text), ..*self }
     }
 
     /// Creates a note that `subject` could not be checked because an API request failed.

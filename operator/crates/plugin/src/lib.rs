@@ -1,6 +1,7 @@
 //! The kubectl plugin, and the other commands that run outside the cluster. The `operator` binary's command
 //! line is also defined here, but `run` is implemented in the `operator` crate.
 
+mod addresses;
 mod arguments;
 mod cache;
 mod check;

@@ -274,3 +274,109 @@ async fn omitted_replicas_are_those_in_cluster() -> Result<()> {
     ensure!(output.succeeded && output.stdout.contains("keeps the data"), "{output:?}");
     Ok(())
 }
+
+fn job(annotations: &str, account: &str, variables: &str) -> String {
+    format!(
+        "---\nkind: ConfigMap\nmetadata: {{name: settings}}\ndata: {{{variables}}}\n---\nkind: Job\nmetadata: {{name: migrate}}\n\
+         spec: {{template: {{metadata: {{annotations: {{{annotations}}}}}, spec: {{serviceAccountName: {account}, \
+         containers: [{{name: app, envFrom: [{{configMapRef: {{name: settings}}}}]}}]}}}}}}\n"
+    )
+}
+
+#[test]
+fn calls_to_loopback_need_their_server() -> Result<()> {
+    let local = "tcp: [{name: db, port: 5432, backends: [{addresses: ['10.0.0.1:5432']}]}]";
+    let case = |pinned: &str, variables: &str, expected| {
+        let annotations =
+            if pinned.is_empty() { String::new() } else { format!("{OPT_IN}, sidecar.io/policy: {pinned}") };
+        let policies = policy("web", &format!("kv: {{redis: {{}}}}, {local}"))
+            + &policy("setup", local).replace("app: web", "a: b");
+        (
+            deployment(OPT_IN) + &policies + &job(&annotations, "default", variables),
+            String::new(),
+            vec![expected],
+        )
+    };
+    let store = "REDIS_URL: 'redis://127.0.0.1:6379/0'";
+    assert_findings(&[
+        case("web", store, ("ok", "migrate: injected")),
+        case(
+            "",
+            store,
+            ("BAD", "REDIS_URL names the store of policy web at port 6379, but these pods get no sidecar"),
+        ),
+        case("setup", store, ("BAD", "a policy without it")),
+        case("setup", "CACHE: 'redis://localhost'", ("BAD", "CACHE names the store")),
+        case("setup", "KV_HOST: localhost, KV_PORT: '7070'", ("BAD", "KV_HOST names the store")),
+        case("", "DB: 'postgres://127.0.0.1/a'", ("BAD", "DB names listener db")),
+        case(
+            "setup",
+            "DB: 'postgres://127.0.0.1/a', LISTEN: '127.0.0.1:7070', A: 'http://localhost:81'",
+            ("ok", "migrate: injected"),
+        ),
+    ])
+}
+
+#[test]
+fn visible_calls_need_a_rule() -> Result<()> {
+    let mesh = policy(
+        "mesh",
+        "mesh: {mode: Strict, default: Deny, allow: [{to: [default], from: [./admitted], ports: [8080]}]}",
+    )
+    .replace("matchLabels: {app: web}", "");
+    let setup =
+        policy("setup", "tcp: [{name: db, service: {name: web, port: 80}}]").replace("app: web", "a: b");
+    let servers = deployment(OPT_IN) + &service("web", "port: 80, targetPort: 8080") + &mesh + &setup;
+    let case = |annotations: &str, account, variables, expected| {
+        (servers.clone() + &job(annotations, account, variables), String::new(), vec![expected])
+    };
+    let pinned = format!("{OPT_IN}, sidecar.io/policy: setup");
+    assert_findings(&[
+        case(OPT_IN, "admitted", "URL: 'http://web/'", ("ok", "migrate: injected")),
+        case(OPT_IN, "other", "URL: 'http://web/'", ("BAD", "/other]}` to mesh.allow")),
+        case(OPT_IN, "other", "", ("ok", "migrate: injected")),
+        case(&pinned, "other", "", ("BAD", "listener db names Service")),
+        (
+            servers.replace("a: b", "") + &job(OPT_IN, "other", ""),
+            String::new(),
+            vec![("warn", "listener db names Service")],
+        ),
+        case("", "admitted", "URL: 'http://web/'", ("BAD", "mesh these pods")),
+    ])
+}
+
+#[test]
+fn revoked_access_is_named() -> Result<()> {
+    let edit = |old: &str, new: &str, expected| {
+        let release =
+            |rules| deployment(OPT_IN) + &policy("web", &format!("mesh: {{mode: Strict, {rules}}}"));
+        (release(new), release(old), vec![expected])
+    };
+    let rule = |fields: &str| format!("allow: [{{to: [default], {fields}}}]");
+    assert_findings(&[
+        edit(&rule("from: [a/b, a/c]"), &rule("from: [a/c]"), ("warn", "such as from a/b")),
+        edit(&rule("from: [a/b]"), &rule("from: [a/b], ports: [80]"), ("warn", "such as from a/b")),
+        edit(&rule("networks: [10.0.0.0/8]"), &rule("from: [a/b]"), ("warn", "such as from 10.0.0.0/8")),
+        edit("open: [{ports: [8080]}]", "default: Allow", ("warn", "unmeshed callers to port 8080")),
+        edit("default: Allow", "default: Deny", ("warn", "the callers that no rule names")),
+    ])?;
+    let (files, previous, _) = edit(&rule("from: [a/b], ports: [80]"), &rule("from: [a/*]"), ("", ""));
+    let (_, output) = check(&files, &previous, &[])?;
+    ensure!(output.contains("applies at once") && !output.contains("would deny"), "{output}");
+    Ok(())
+}
+
+#[test]
+fn unreadable_object_is_named_without_its_value() -> Result<()> {
+    let config_map = "---\nkind: ConfigMap\nmetadata: {name: keys}\ndata: {PIN: 271828, EMPTY: null}\n";
+    let knative =
+        "---\napiVersion: serving.knative.dev/v1\nkind: Service\nmetadata: {name: other}\nspec: {ports: 1}\n";
+    let files = service("api", "port: '80'") + config_map + knative + &policy("web", CAPTURE_API);
+    let (passed, output) = check(&files, "", &[])?;
+    for text in ["new.yaml:5: Service api: spec.ports[0].port", "without quotes", "ConfigMap keys: data.PIN"]
+    {
+        ensure!(output.contains(text), "{text}: {output}");
+    }
+    ensure!(!passed && output.lines().count() == 2 && !output.contains("271828"), "{output}");
+    Ok(())
+}

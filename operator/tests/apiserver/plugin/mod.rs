@@ -1,5 +1,6 @@
 //! The kubectl plugin, run by the real kubectl.
 
+mod capacity;
 mod check_files;
 mod connection;
 mod mesh_check;

@@ -85,10 +85,10 @@ fn respond(path: &str, scrapes: &AtomicU64) -> String {
         }
         path if path.ends_with(WEB) => pod("storefront", 1),
         path if path.contains(WEB) && path.ends_with("/metrics") => return metrics(scrapes.fetch_add(1, Ordering::Relaxed)),
-        path if path.contains(WEB) && path.ends_with("/mesh") => json!({"seconds": 60, "edges": [
+        path if path.contains(WEB) && path.ends_with("/mesh") => json!({"seconds": 60, "mode": "Strict", "edges": [
             edge("Outbound", "shop/checkout", "checkout", "Tls"), edge("Outbound", "", "inventory", "Refused"),
         ]}),
-        path if path.ends_with("/mesh") => json!({"seconds": 60, "edges": [edge("Inbound", "shop/storefront", "checkout", "Tls")]}),
+        path if path.ends_with("/mesh") => json!({"seconds": 60, "mode": "Strict", "edges": [edge("Inbound", "shop/storefront", "checkout", "Tls")]}),
         path if path.ends_with("/metrics") => return "# EOF\n".to_owned(),
         _ => list(&[]),
     };
@@ -221,6 +221,23 @@ async fn explain_lists_listeners_and_cache() -> Result<()> {
         "key-value store (kv) on 127.0.0.1:7070",
     ] {
         assert!(output.stdout.contains(expected), "{output:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removing_rule_in_use_is_an_outage() -> Result<()> {
+    let shop = Shop::start().await?;
+    let mesh = json!({"mode": "Strict", "default": "Deny", "exclude": ["inventory"]});
+    let policy = json!({"apiVersion": "sidecar.io/v1alpha1", "kind": "SidecarPolicy", "metadata": {"name": "mesh"}, "spec": {"mesh": mesh}});
+    std::fs::write(shop.workstation.path("mesh.json"), policy.to_string())?;
+    for (flags, mark) in [("", "BAD "), (" --allow outage", "warn")] {
+        let output = shop.run(&format!("check -f mesh.json{flags}"))?;
+        let line = format!(
+            "{mark}  SidecarPolicy shop/mesh: calls in use would fail: mesh.allow denies the calls from deploy/storefront"
+        );
+        assert!(output.stdout.contains(&line), "{output:?}");
+        assert_eq!(output.stdout.contains("pass --allow outage"), flags.is_empty(), "{output:?}");
     }
     Ok(())
 }

@@ -16,7 +16,10 @@ use super::{
     ClusterObjects,
     problem::{Problem, format_names, short_name},
 };
-use crate::traffic::{MeshSurvey, Peer, SurveyedPod};
+use crate::{
+    sidecars::SidecarRequest,
+    traffic::{MeshSurvey, Peer, SurveyedPod},
+};
 
 /// The effect of a namespace's labels on injection.
 pub struct NamespaceLabels {
@@ -82,6 +85,14 @@ fn check_readiness(pod: &SurveyedPod, now: Timestamp) -> Option<Problem> {
     if !state.is_stuck(now) {
         return None;
     }
+    let command = Some(format!("kubectl describe pod {}", pod.name));
+    if let Some(SidecarRequest { resource, amount, fix, .. }) = &state.unmet_request {
+        let detail =
+            format!("No node has room for pod {}, whose sidecar requests {amount} of {resource}.", pod.name);
+        let problem =
+            Problem::new(Code::PodNotReady, &pod.workload, detail, format!("add such a node, or {fix}"));
+        return Some(Problem { severity: Severity::Error, command, ..problem });
+    }
     let restarts = pluralize(state.restarts, "restart", "restarts");
     let detail = match &state.mount_failure {
         Some(event) => format!("Pod {} cannot start: {event}", pod.name),
@@ -96,7 +107,7 @@ fn check_readiness(pod: &SurveyedPod, now: Timestamp) -> Option<Problem> {
     };
     Some(Problem {
         severity: if state.is_blocked_by_sidecar { Severity::Error } else { Severity::Warning },
-        command: Some(format!("kubectl describe pod {}", pod.name)),
+        command,
         ..Problem::new(Code::PodNotReady, &pod.workload, detail, fix)
     })
 }

@@ -3,6 +3,8 @@
 
 mod pod_state;
 mod query;
+mod requests;
 
 pub use pod_state::PodState;
 pub use query::{QueryError, query, query_direct, query_mesh_direct};
+pub use requests::{SidecarRequest, thousandths};

@@ -12,6 +12,8 @@ use k8s_openapi::{
 use operator_injection::{inject::uninject::INJECTED_VOLUMES, sidecar_report::sanitize};
 use serde::Serialize;
 
+use super::SidecarRequest;
+
 /// A pod may be unready for this long while it starts.
 const MAX_STARTUP_TIME: SignedDuration = SignedDuration::from_mins(2);
 /// A sidecar that runs again is reported for this long. It is the kubelet's longest backoff.
@@ -42,6 +44,9 @@ pub struct PodState {
     /// The message of a FailedMount event.
     #[serde(skip)]
     pub(crate) mount_failure: Option<String>,
+    /// The resource that no node has enough of, if the sidecar requests most of it.
+    #[serde(skip)]
+    pub(crate) unmet_request: Option<SidecarRequest>,
     #[serde(skip)]
     pub sidecar_exit: Option<SidecarExit>,
 }
@@ -72,7 +77,15 @@ impl PodState {
         let condition = |kind: &str| status.conditions.iter().flatten().find(|found| found.type_ == kind);
         let has_sandbox = condition("PodReadyToStartContainers").is_some_and(|found| found.status == "True");
         let is_mounting = waiting.is_some() && blocked.is_none() && !has_sandbox && status.pod_ip.is_none();
-        let ready = condition("Ready");
+        let unscheduled = condition("PodScheduled").filter(|condition| condition.status == "False");
+        let unmet_request = unscheduled.and_then(|condition| {
+            let message = condition.message.as_ref()?;
+            SidecarRequest::find_all(pod.spec.as_ref()?).find(|request| {
+                request.own > request.others
+                    && message.contains(&format!("Insufficient {}", request.resource))
+            })
+        });
+        let ready = condition("Ready").or(unscheduled.filter(|_| unmet_request.is_some()));
         let unready = ready.filter(|condition| condition.status != "True");
         let sidecar = containers().find(|container| container.name == SIDECAR_CONTAINER);
         let phase = is_terminating.then_some("Terminating").or(waiting).or(status.phase.as_deref());
@@ -90,6 +103,7 @@ impl PodState {
                 .map_or(status.phase.as_deref() == Some("Pending"), |sidecar| !is_running(sidecar)),
             mounting_uid: pod.metadata.uid.clone().filter(|_| is_mounting),
             mount_failure: None,
+            unmet_request,
             sidecar_exit: sidecar
                 .filter(|_| !is_terminating)
                 .and_then(|sidecar| SidecarExit::new(pod, sidecar)),

@@ -124,7 +124,7 @@ impl TrafficCounters {
         }
     }
 
-    pub(crate) fn calls(&self) -> u64 {
+    pub fn calls(&self) -> u64 {
         self.requests.saturating_add(self.connections)
     }
 

@@ -73,7 +73,7 @@ pub struct SurveyedPod {
     pub created_at: Option<Timestamp>,
     pub policy: Option<Arc<SidecarPolicy>>,
     /// Whether `policy` is a proposal whose rules differ from those by which the sidecar counts denials.
-    pub(super) has_unapplied_rules: bool,
+    pub has_unapplied_rules: bool,
     /// `None` if the sidecar was not queried or did not respond.
     pub report: Option<MeshReport>,
     /// The sidecar's status, or why it is missing. `None` if the sidecar was not queried.
@@ -195,6 +195,17 @@ impl SurveyedPod {
             sources
                 .any(|source| access.decide(&MeshCall { source, ..self.call_to(port) }) != MeshDecision::Deny)
         })
+    }
+
+    /// Returns `true` if the pod certainly rejects an account's calls to `port`. An unmeshed caller has no account.
+    pub fn rejects(&self, caller: Option<(&str, &str)>, port: u16) -> bool {
+        let is_denied = |access: &MeshAccess| {
+            access.decide(&MeshCall { caller, ..self.call_to(port) }) == MeshDecision::Deny
+        };
+        self.is_strict()
+            && (caller.is_some() || self.mesh.capture.is_some_and(MeshCapture::redirects))
+            && !(self.mesh.skip_ports.contains(&port) || self.admits_plaintext(port))
+            && self.access().is_some_and(is_denied)
     }
 
     /// Returns an anonymous call to one of the pod's ports.

@@ -33,12 +33,13 @@ pub(super) enum Admission {
     Rejected(InjectError),
 }
 
-pub(super) struct InjectedPod {
-    pub(super) policy: Arc<SidecarPolicy>,
+#[derive(Debug, Clone)]
+pub struct InjectedPod {
+    pub policy: Arc<SidecarPolicy>,
     pub(super) annotations: BTreeMap<String, String>,
     pub(super) warnings: Vec<String>,
-    pub(super) s3: Option<S3Usage>,
-    spec: Value,
+    pub s3: Option<S3Usage>,
+    pub spec: Value,
 }
 
 impl Admission {

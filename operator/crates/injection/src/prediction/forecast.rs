@@ -15,12 +15,12 @@ use super::{
     config_diff::live_updates,
     outages::{check_store, compare_configs, store_name},
     policy_check::{check_own_services, check_policy},
+    revocation::check_revocation,
 };
 use crate::{
     index::PolicyList,
     inject::{
         InjectError, describe_injection, kv_group,
-        s3::S3Usage,
         select::{is_cluster_scoped, resolve_recorded_policy, selector_matches, selects_everything},
     },
 };
@@ -31,8 +31,8 @@ pub struct Forecast {
     pub policies: Vec<Vec<Finding>>,
     /// The findings for each workload, in the same order.
     pub workloads: Vec<Vec<Finding>>,
-    /// For each workload, how its new pods use `spec.s3`.
-    pub s3: Vec<Option<S3Usage>>,
+    /// For each workload, its new pods if they get a sidecar.
+    pub pods: Vec<Option<InjectedPod>>,
 }
 
 /// Predicts what `change` does to `workloads`. If nothing changes, predicts what replacing their pods does.
@@ -70,10 +70,10 @@ pub fn predict(change: &PolicyChange, workloads: &[Workload], environment: &Envi
     Forecast {
         policies: change.proposed.iter().map(check_proposed).collect(),
         workloads: cases.iter().map(check_workload).collect(),
-        s3: cases
+        pods: cases
             .iter()
             .map(|case| {
-                case.new.injected().filter(|_| case.workload.source != WorkloadSource::Removed)?.s3.clone()
+                case.new.injected().filter(|_| case.workload.source != WorkloadSource::Removed).cloned()
             })
             .collect(),
     }
@@ -267,6 +267,7 @@ impl<'a> Case<'a> {
                 ));
             }
             findings.extend(compare_configs(Some(old_config), new_config));
+            findings.extend(check_revocation(self.workload, &old_policy.spec, &new_policy.spec));
         }
         let config = current.as_ref().map(|(_, config)| config).or(pod.retained_config.as_ref());
         findings.extend(self.check_replacement(pod, config));

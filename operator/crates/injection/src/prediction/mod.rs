@@ -11,9 +11,11 @@ mod forecast;
 pub mod names;
 mod outages;
 mod policy_check;
+mod revocation;
 mod workload;
 
 pub use self::{
+    admission::InjectedPod,
     change::{Environment, PolicyChange, PolicySet},
     decision::{Outcome, Prediction},
     eviction::find_eviction_obstacle,

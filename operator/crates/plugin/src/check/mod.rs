@@ -1,7 +1,9 @@
 //! `kubectl sidecar check`: checks cluster prerequisites, the installed operator, and policies. It makes no
 //! changes, and reports anything that the user cannot read as unknown.
 
+mod addresses;
 mod aws_identity;
+mod capacity;
 mod denials;
 mod mesh;
 mod proposed;

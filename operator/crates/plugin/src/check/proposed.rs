@@ -10,7 +10,12 @@ use operator_injection::prediction::{self, Effect, Forecast, Workload};
 use serde::Serialize;
 
 use super::{
-    aws_identity::add_account_role, mesh, references::load_service_references, s3_settings::check_clients,
+    addresses::check_addresses,
+    aws_identity::add_account_role,
+    capacity::check_capacity,
+    mesh::{self, Manifests},
+    references::load_service_references,
+    s3_settings::check_clients,
     selector::describe_unmatched_selector,
 };
 use crate::{
@@ -47,6 +52,12 @@ impl FileCheck<'_> {
         namespace: &str,
     ) -> Result<(Vec<Finding>, Vec<WorkloadReport>), DocumentError> {
         let files = policies::load_files(self.files)?;
+        if !files.unreadable.is_empty() {
+            return Ok((
+                files.unreadable.iter().map(|error| Finding::error(error.to_string())).collect(),
+                Vec::new(),
+            ));
+        }
         let previous = policies::load_files(self.previous)?;
         let errors = files.errors.iter().map(ToString::to_string).chain(files.misspelled_kinds());
         let mut findings: Vec<Finding> = errors.map(Finding::error).collect();
@@ -56,6 +67,7 @@ impl FileCheck<'_> {
 
         let mut inputs = PredictionInputs::for_files(&files, &previous, client, namespace).await;
         let mut problems = Vec::new();
+        let mut effects = BTreeSet::new();
         for (policy, proposed) in files.policies.iter().zip(&inputs.change.proposed) {
             let owner = proposed.namespace().unwrap_or_default();
             let sources = (&inputs.services, &inputs.index);
@@ -64,16 +76,31 @@ impl FileCheck<'_> {
             found.extend(
                 mesh::check_proposed_policy(policy, &inputs, &owner, manifests, namespace, client).await,
             );
+            for outage in found.iter_mut().filter(|found| found.is_outage) {
+                outage.severity = self.severity(Effect::Outage);
+                effects.insert(Effect::Outage);
+            }
             problems.push(found);
         }
         let mut forecast = predict_with_aws_roles(&mut inputs, &files.documents, client).await;
+        check_addresses(
+            &inputs,
+            &mut forecast,
+            Manifests { documents: &files.documents, default_namespace: namespace },
+            client,
+        )
+        .await;
+        if let Some(client) = client {
+            check_capacity(client, &mut forecast).await;
+        }
         // The forecast lacks the invalid policy, which may be meant for any workload.
         if has_invalid_policy && forecast.workloads.iter().any(|found| !found.is_empty()) {
             forecast.workloads.clear();
             findings.push(Finding::note("workloads are not checked while a policy is invalid"));
         }
-        let predicted = forecast.policies.iter().chain(&forecast.workloads).flatten();
-        let hint = self.describe_override(predicted);
+        effects
+            .extend(forecast.policies.iter().chain(&forecast.workloads).flatten().map(|found| found.effect));
+        let hint = self.describe_override(effects);
         for ((policy, mut found), predicted) in
             inputs.change.proposed.iter().zip(problems).zip(forecast.policies)
         {
@@ -127,11 +154,7 @@ impl FileCheck<'_> {
     }
 
     /// Names the flag that lets the check pass despite the predicted errors.
-    fn describe_override<'a>(
-        &self,
-        predicted: impl Iterator<Item = &'a prediction::Finding>,
-    ) -> Option<Finding> {
-        let effects: BTreeSet<Effect> = predicted.map(|finding| finding.effect).collect();
+    fn describe_override(&self, effects: BTreeSet<Effect>) -> Option<Finding> {
         let failing =
             effects.into_iter().filter_map(as_allowed).filter(|effect| !self.allowed.contains(effect));
         let names: Vec<String> =
@@ -155,8 +178,8 @@ async fn predict_with_aws_roles(
 ) -> Forecast {
     let forecast = inputs.predict();
     let mut about_accounts = Vec::new();
-    for (index, usage) in forecast.s3.iter().enumerate() {
-        let Some(usage) = usage else { continue };
+    for (index, pod) in forecast.pods.iter().enumerate() {
+        let Some(usage) = pod.as_ref().and_then(|pod| pod.s3.as_ref()) else { continue };
         about_accounts
             .push((index, add_account_role(&mut inputs.workloads[index], usage, manifests, client).await));
     }
@@ -164,7 +187,7 @@ async fn predict_with_aws_roles(
     for (index, about_account) in about_accounts {
         let found = &mut forecast.workloads[index];
         found.splice(..0, about_account);
-        let usage = forecast.s3[index].iter();
+        let usage = forecast.pods[index].iter().flat_map(|pod| &pod.s3);
         found.extend(usage.flat_map(|usage| check_clients(&inputs.workloads[index], usage, manifests)));
     }
     forecast

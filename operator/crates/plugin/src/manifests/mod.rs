@@ -5,4 +5,6 @@ pub(super) mod labels;
 pub(super) mod policies;
 mod schema;
 pub(super) mod templates;
+mod typed;
+pub(super) mod values;
 pub(super) mod yaml;

@@ -18,6 +18,7 @@ use super::{
     documents::{self, Document, DocumentError, all_objects, object_pointers},
     schema::{self, FieldError},
     templates::to_field_path,
+    typed::find_type_error,
 };
 
 /// Maximum number of typos in a kind that is still recognized as a policy's.
@@ -63,6 +64,7 @@ pub(crate) fn load_policies(
         let LoadedPolicyFiles { policies, errors, .. } = load_files(manifests)?;
         loaded = LoadedPolicyFiles { policies, errors, ..loaded };
     }
+    loaded.errors.append(&mut loaded.unreadable);
     if !loaded.errors.is_empty() {
         return Err(PolicyError::Invalid(loaded.errors));
     }
@@ -80,6 +82,8 @@ pub(crate) struct LoadedPolicyFiles {
     pub(crate) documents: Vec<Document>,
     pub(crate) policies: Vec<SidecarPolicy>,
     pub(crate) errors: Vec<LocatedFieldError>,
+    /// The errors of objects other than policies.
+    pub(crate) unreadable: Vec<LocatedFieldError>,
 }
 
 impl LoadedPolicyFiles {
@@ -125,6 +129,10 @@ pub(crate) fn load_files(files: &[PathBuf]) -> Result<LoadedPolicyFiles, Documen
                 let Some(object) = document.value.pointer(&pointer) else { continue };
                 let kind = object.get("kind").and_then(Value::as_str);
                 if !kind.is_some_and(|kind| schema::POLICY_KINDS.contains(&kind)) {
+                    let error = find_type_error(object);
+                    loaded
+                        .unreadable
+                        .extend(error.map(|error| locate_error(path, &document, &pointer, object, error)));
                     continue;
                 }
                 match schema::parse_policy(object).and_then(validate) {

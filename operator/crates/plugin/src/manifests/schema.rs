@@ -79,7 +79,7 @@ pub(super) fn remove_nulls(value: &mut Value) {
 }
 
 /// Converts a path like `spec.http[0].port` to a JSON pointer.
-fn to_json_pointer(path: &str) -> String {
+pub(super) fn to_json_pointer(path: &str) -> String {
     let tokens = path.split(['.', '[', ']']).filter(|token| !token.is_empty());
     tokens.map(|token| format!("/{token}")).collect()
 }

@@ -3,8 +3,6 @@
 //! Any value of a variable or an argument may be a password. The output therefore never contains a part of one:
 //! it names the variable, and the Service that it was found to refer to.
 
-mod addresses;
-mod environment;
 mod objects;
 mod plan;
 mod protocol;
@@ -24,8 +22,8 @@ use crate::{
         targets::Target,
     },
     manifests::{
-        documents::{DocumentError, all_objects},
-        policies::load_files,
+        documents::all_objects,
+        policies::{PolicyError, load_files},
     },
 };
 
@@ -62,11 +60,15 @@ pub async fn suggest(args: &SuggestArgs, flags: &ConnectionArgs, out: impl Write
     Ok(render::write_suggestions(&suggestions, out)?)
 }
 
-fn read_files(files: &[PathBuf], namespace: Option<&str>) -> Result<(Vec<Workload>, Objects), DocumentError> {
+fn read_files(files: &[PathBuf], namespace: Option<&str>) -> anyhow::Result<(Vec<Workload>, Objects)> {
     let files = load_files(files)?;
-    let manifests = || all_objects(&files.documents).filter(|object| object["kind"] != "Secret");
-    let workloads = manifests().flat_map(|object| Workload::find_all(object, namespace)).collect();
-    Ok((workloads, Objects::from_manifests(manifests(), &files.policies, namespace)))
+    if !files.unreadable.is_empty() {
+        bail!(PolicyError::Invalid(files.unreadable));
+    }
+    let manifests: Vec<_> =
+        all_objects(&files.documents).filter(|object| object["kind"] != "Secret").collect();
+    let workloads = manifests.iter().flat_map(|object| Workload::find_all(object, namespace)).collect();
+    Ok((workloads, Objects::from_manifests(&manifests, &files.policies, namespace)))
 }
 
 async fn read_cluster(

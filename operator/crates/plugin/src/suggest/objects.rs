@@ -6,11 +6,8 @@ use std::{
     sync::Arc,
 };
 
-use crds::{
-    names::{annotations::EXPORT_TO, is_valid_object_name},
-    policy::SidecarPolicy,
-};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
+use crds::{names::annotations::EXPORT_TO, policy::SidecarPolicy};
+use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::{Api, ResourceExt, api::ListParams};
 use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
 use operator_injection::{
@@ -23,12 +20,15 @@ use operator_injection::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{
-    addresses::Addresses,
-    environment::{ConfigMaps, Environment},
-    workload::{Workload, string_map, text},
+use super::workload::Workload;
+use crate::{
+    addresses::{
+        Addresses,
+        environment::{ConfigMaps, Environment, fetch_config_maps, find_config_maps},
+    },
+    cluster::{connection::Connection, error::ClusterError, node_agent},
+    manifests::values::{string_map, text},
 };
-use crate::cluster::{connection::Connection, error::ClusterError, node_agent};
 
 /// Stands for the cluster IP that a Service gets when its manifest is applied.
 const UNASSIGNED_CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -45,22 +45,21 @@ pub(super) struct Objects {
 }
 
 impl Objects {
-    pub(super) fn from_manifests<'a>(
-        manifests: impl Iterator<Item = &'a Value>,
+    pub(super) fn from_manifests(
+        manifests: &[&Value],
         policies: &[SidecarPolicy],
         default_namespace: Option<&str>,
     ) -> Self {
         let mut objects = Self { location: "in these files", policies: policies.to_vec(), ..Self::default() };
-        for object in manifests {
+        objects.config_maps =
+            find_config_maps(manifests.iter().copied(), default_namespace.unwrap_or("default"));
+        for &object in manifests {
             let metadata = &object["metadata"];
             let namespace = metadata["namespace"].as_str().or(default_namespace).unwrap_or("default");
             let name = text(&metadata["name"]).to_owned();
             match text(&object["kind"]) {
                 "Service" if object["apiVersion"] == "v1" => {
                     objects.add_services(namespace, Service::deserialize(object));
-                }
-                "ConfigMap" => {
-                    objects.config_maps.insert((namespace.to_owned(), name), string_map(&object["data"]));
                 }
                 "Namespace" => {
                     let mut info =
@@ -88,13 +87,10 @@ impl Objects {
         objects.add_services(namespace, services.map_err(list_error)?);
         let mut foreign_services = BTreeSet::new();
         for workload in workloads {
-            for name in Environment::new(workload, &objects.config_maps).missing_config_maps {
-                if let Ok(found) = Api::<ConfigMap>::namespaced(client.clone(), namespace).get(&name).await {
-                    objects.config_maps.insert((namespace.clone(), name), found.data.unwrap_or_default());
-                }
-            }
-            let addresses = Addresses::find(&Environment::new(workload, &objects.config_maps)).remote;
-            let named = addresses.iter().filter_map(|address| parse_service_name(&address.host, namespace));
+            fetch_config_maps(client, &workload.pod, namespace, &mut objects.config_maps).await;
+            let addresses =
+                Addresses::find(&Environment::new(&workload.pod, namespace, &objects.config_maps)).remote;
+            let named = addresses.iter().filter_map(|address| address.service_name(namespace));
             foreign_services.extend(named.filter(|(owner, _)| owner != namespace));
         }
         let mut owners = BTreeSet::from([namespace]);
@@ -148,15 +144,4 @@ impl ServiceInfoSource for Objects {
     fn allows_net_admin(&self, namespace: &str) -> bool {
         self.namespaces.get(namespace).is_none_or(|namespace| allows_net_admin(&namespace.labels))
     }
-}
-
-/// Returns the namespace and name of the Service that `host` would refer to in a pod of `namespace`.
-pub(super) fn parse_service_name(host: &str, namespace: &str) -> Option<(String, String)> {
-    let labels: Vec<&str> = host.split('.').collect();
-    let (owner, name) = match labels[..] {
-        [name] => (namespace, name),
-        [name, owner] | [name, owner, "svc", ..] => (owner, name),
-        _ => return None,
-    };
-    (is_valid_object_name(owner) && is_valid_object_name(name)).then(|| (owner.to_owned(), name.to_owned()))
 }

@@ -15,14 +15,15 @@ use operator_injection::inject::{
 };
 use serde_json::{Value, json};
 
-use super::{
-    addresses::{Address, Addresses},
-    environment::{Environment, UNKNOWN},
-    objects::{Objects, parse_service_name},
-    protocol,
-    workload::{StringMap, Workload, string_map},
+use super::{objects::Objects, protocol, workload::Workload};
+use crate::{
+    addresses::{
+        Address, Addresses,
+        environment::{Environment, UNKNOWN},
+    },
+    cluster::targets::Target,
+    manifests::values::{StringMap, string_map},
 };
-use crate::cluster::targets::Target;
 
 /// The label to add to pods that their own labels do not tell from other pods.
 const SELECTOR_LABEL: &str = "sidecar-policy";
@@ -96,7 +97,8 @@ impl<'a> Suggestion<'a> {
     }
 
     fn add_listeners(&mut self) {
-        let environment = Environment::new(self.workload, &self.objects.config_maps);
+        let environment =
+            Environment::new(&self.workload.pod, self.workload.namespace(), &self.objects.config_maps);
         let addresses = Addresses::find(&environment);
         for address in &addresses.remote {
             if let Err(reason) = self.add_listener(address, &addresses) {
@@ -114,8 +116,9 @@ impl<'a> Suggestion<'a> {
 
     /// Adds or updates the listener for an address. An error describes what the address names instead.
     fn add_listener(&mut self, address: &Address, addresses: &Addresses) -> Result<(), String> {
-        let (owner, name, service) = self.find_service(&address.host)?;
-        let port = protocol::find_port(address, &service)
+        let (owner, name, service) = self.find_service(address)?;
+        let port = address
+            .find_port(&service)
             .ok_or_else(|| format!("Service {name}, but none of its TCP ports"))?;
         let (kind, reason) = protocol::choose_listener(address, port);
         let namespace = (owner != self.workload.namespace()).then_some(owner);
@@ -148,14 +151,14 @@ impl<'a> Suggestion<'a> {
         Ok(())
     }
 
-    /// Returns the namespace, name and data of the Service at `host`, if capturing it is safe and useful.
-    fn find_service(&self, host: &str) -> Result<(String, String, Arc<ServiceInfo>), String> {
-        if host.contains(UNKNOWN) {
+    /// Returns the namespace, name and data of the Service at an address, if capturing it is safe and useful.
+    fn find_service(&self, address: &Address) -> Result<(String, String, Arc<ServiceInfo>), String> {
+        if address.host.contains(UNKNOWN) {
             return Err("a host that depends on a variable whose value is unknown".to_owned());
         }
         let namespace = self.workload.namespace();
         let missing = || format!("a host that is not a Service {}", self.objects.location);
-        let (owner, name) = parse_service_name(host, namespace).ok_or_else(missing)?;
+        let (owner, name) = address.service_name(namespace).ok_or_else(missing)?;
         let service = self.objects.find(namespace, &owner, &name).ok_or_else(missing)?;
         let obstacle = if owner == namespace && service.selects(&self.workload.labels) {
             "which selects these pods themselves".to_owned()

@@ -1,31 +1,13 @@
-//! Chooses the port and the kind of listener for an address.
+//! Chooses the kind of listener for an address.
 //!
 //! A TCP listener passes anything through, whereas an HTTP listener breaks all but plaintext HTTP. One doubt
 //! therefore outweighs any evidence for HTTP.
 
-use crds::{
-    config::{MeshProtocol, Transport},
-    listener::ListenerKind,
-};
-use operator_injection::inject::services::{ServiceInfo, ServicePortInfo};
+use crds::{config::MeshProtocol, listener::ListenerKind};
+use operator_injection::inject::services::ServicePortInfo;
 
-use super::addresses::Address;
+use crate::addresses::Address;
 
-const DEFAULT_PORTS: [(&str, u16); 13] = [
-    ("http", 80),
-    ("ws", 80),
-    ("https", 443),
-    ("wss", 443),
-    ("amqp", 5672),
-    ("amqps", 5671),
-    ("mariadb", 3306),
-    ("mysql", 3306),
-    ("mongodb", 27017),
-    ("nats", 4222),
-    ("postgres", 5432),
-    ("postgresql", 5432),
-    ("redis", 6379),
-];
 /// Schemes, and words in the names of ports, that mean plaintext HTTP.
 const HTTP_WORDS: [&str; 4] = ["http", "grpc", "ws", "web"];
 const OTHER_WORDS: [&str; 8] = ["https", "grpcs", "wss", "tls", "mtls", "ssl", "secure", "tcp"];
@@ -34,19 +16,6 @@ const HTTP2_WORDS: [&str; 2] = ["h2c", "http2"];
 /// The ports of HTTP, gRPC, OTLP and Zipkin.
 const HTTP_PORTS: [u16; 6] = [80, 8080, 50051, 4317, 4318, 9411];
 const TLS_PORTS: [u16; 4] = [443, 6443, 8443, 9443];
-
-/// Returns the TCP port of `service` that the address refers to.
-pub(super) fn find_port<'a>(address: &Address, service: &'a ServiceInfo) -> Option<&'a ServicePortInfo> {
-    let tcp_ports = || service.ports.iter().filter(|port| port.transport == Some(Transport::Tcp));
-    let find = |number: u16| tcp_ports().find(|port| port.number == number);
-    if let Some(number) = address.port {
-        return find(number);
-    }
-    let scheme = address.scheme.as_deref().unwrap_or_default();
-    let default = DEFAULT_PORTS.iter().find(|(name, _)| scheme.split([':', '+']).any(|word| word == *name));
-    let likely = address.related_port.and_then(find).or_else(|| find(default?.1));
-    likely.or_else(|| tcp_ports().next().filter(|_| service.ports.len() == 1))
-}
 
 /// Returns the kind of listener, and the reason for it.
 pub(super) fn choose_listener(address: &Address, port: &ServicePortInfo) -> (ListenerKind, String) {

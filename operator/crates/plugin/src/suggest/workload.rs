@@ -1,17 +1,17 @@
 //! A pod template, and what identifies its pods.
 
-use std::collections::BTreeMap;
-
 use operator_injection::inject::uninject::without_sidecar;
 use serde_json::Value;
 
-use crate::manifests::{documents::display_name, templates};
+use crate::manifests::{
+    documents::display_name,
+    templates,
+    values::{StringMap, items, string_map, text},
+};
 
 /// The end of the label keys whose values change with a release, or differ between a workload's pods.
 const VOLATILE_LABELS: [&str; 8] =
     ["-hash", "-uid", "-index", "-generation", "job-name", "pod-name", "chart", "version"];
-
-pub(super) type StringMap = BTreeMap<String, String>;
 
 pub(super) struct Workload {
     pub(super) title: String,
@@ -62,18 +62,4 @@ impl Workload {
     pub(super) fn namespace(&self) -> &str {
         self.declared_namespace.as_deref().unwrap_or("default")
     }
-}
-
-/// Returns the entries of an object that are strings.
-pub(super) fn string_map(object: &Value) -> StringMap {
-    let entries = object.as_object().into_iter().flatten();
-    entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
-}
-
-pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

@@ -198,3 +198,12 @@ async fn cluster_policy_is_predicted_in_the_namespaces_that_it_selects() -> Resu
     ensure!(exit_code == Some(1) && stdout.matches("would be rejected").count() == 1, "{stdout}");
     wait_for_warning(ns, "apply", &shared, "web: new pods would be rejected").await
 }
+
+#[tokio::test]
+async fn kubectl_warns_about_removed_rule() -> Result<()> {
+    let mesh = json!({"mode": "Strict", "default": "Deny", "allow": [{"to": ["default"], "from": ["shop/front"], "ports": [8000]}]});
+    let ns = &deploy("revoked", json!({"mesh": mesh})).await?;
+    let edited = policy("web", json!({"mesh": {"mode": "Strict", "default": "Deny"}}));
+    let warning = "Deployment web: the mesh would deny calls that it now admits, such as from shop/front";
+    wait_for_warning(ns, "apply", &edited, warning).await
+}

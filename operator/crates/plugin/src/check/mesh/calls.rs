@@ -41,8 +41,7 @@ pub(super) async fn query_strict_pods(survey: &mut MeshSurvey, client: &Client, 
     survey.find_outside_callers(client).await;
 }
 
-/// Reports the calls of `pods` that would fail under their proposed policy. That is an error only when the
-/// mode changes, because a Strict policy is also edited to revoke a caller.
+/// Reports the calls of `pods` that would fail under their proposed policy. Those that are served now are an outage.
 pub(super) fn check_proposed_calls(
     survey: &MeshSurvey,
     namespace: &str,
@@ -61,13 +60,18 @@ pub(super) fn check_proposed_calls(
             | EdgeTransport::Rejected => callees().next().is_some(),
             _ => workloads.contains(&edge.from),
         };
+        let counters = &edge.traffic.counters;
+        let is_served = counters.open_connections > 0
+            || counters.calls() > counters.outcomes.denied.saturating_add(counters.outcomes.refused);
+        let is_revoked = counters.outcomes.denied > 0 && !callees().any(|pod| pod.has_unapplied_rules);
         let (severity, prefix) = match (edge.fails_in_strict, edge.transport) {
             _ if !is_affected => continue,
             (_, EdgeTransport::NoBackend) | (Some(true), EdgeTransport::Rejected) => {
                 (Severity::Note, "already failing")
             }
             (Some(true), _) if is_switch => (Severity::Error, "not ready for Strict mode"),
-            (Some(true), _) => (Severity::Note, "not ready for Strict mode"),
+            (Some(true), _) if is_served && !is_revoked => (Severity::Error, "calls in use would fail"),
+            (Some(true), _) => (Severity::Note, "already failing"),
             (None, _) => (Severity::Note, "possibly not ready for Strict mode"),
             (Some(false), EdgeTransport::Bypassed)
                 if callees().any(|pod| !pod.admits_plaintext(edge.port)) =>
@@ -76,7 +80,8 @@ pub(super) fn check_proposed_calls(
             }
             (Some(false), _) => continue,
         };
-        findings.push(Finding::new(severity, format!("{prefix}: {}", describe_call(&edge, namespace))));
+        let text = format!("{prefix}: {}", describe_call(&edge, namespace));
+        findings.push(Finding { severity, text, is_outage: severity == Severity::Error });
     }
     summarize(findings, pods)
 }

@@ -14,7 +14,8 @@ mod tests;
 
 use kube::Client;
 use operator_diagnosis::traffic::{MeshSurvey, SurveyedPod};
-pub(super) use proposed::{check_proposed_policy, check_proposed_webhooks};
+pub(super) use pods::Manifests;
+pub(super) use proposed::{check_proposed_policy, check_proposed_webhooks, survey_proposed};
 pub(super) use suggestion::suggest_network_policies;
 
 use self::{

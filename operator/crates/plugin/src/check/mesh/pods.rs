@@ -74,10 +74,10 @@ pub(super) async fn list_pods(
 
 /// The manifests that `check -f` was given.
 #[derive(Clone, Copy)]
-pub(super) struct Manifests<'a> {
-    pub(super) documents: &'a [Document],
+pub(crate) struct Manifests<'a> {
+    pub(crate) documents: &'a [Document],
     /// The namespace of objects that do not set one.
-    pub(super) default_namespace: &'a str,
+    pub(crate) default_namespace: &'a str,
 }
 
 impl<'a> Manifests<'a> {

@@ -121,6 +121,26 @@ pub(crate) async fn check_proposed_webhooks(
     findings
 }
 
+/// Returns the pods and Services that a namespace would have once the manifests are applied.
+pub(crate) async fn survey_proposed(
+    inputs: &PredictionInputs,
+    namespace: &str,
+    manifests: Manifests<'_>,
+    client: Option<&Client>,
+) -> MeshSurvey {
+    let mut survey = match client {
+        Some(client) => calls::survey_namespace(client, namespace).await.0,
+        None => MeshSurvey::default(),
+    };
+    let policies = inputs.change.after.effective(namespace, inputs.namespaces.get(namespace));
+    // The prediction has no policies for a namespace that is only called.
+    if policies.iter().any(|policy| policy.spec.mesh.is_some()) {
+        survey.set_policies(namespace, &policies);
+    }
+    assume_applied(&mut survey, manifests, namespace, &policies);
+    survey
+}
+
 fn uses_policy(pod: &CheckedPod, policy: &SidecarPolicy) -> bool {
     is_part_of(policy, pod.policy.as_deref())
 }

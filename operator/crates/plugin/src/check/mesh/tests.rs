@@ -136,6 +136,22 @@ fn predicts_calls_that_strict_would_break() {
 }
 
 #[test]
+fn only_served_calls_are_an_outage_in_strict_mode() {
+    let mesh = |from: &str| json!({"mode": "Strict", "allow": [{"to": ["web"], "from": [from]}]});
+    for (applied, counts, expected) in [
+        ("./front", json!({"requests": 5}), "BAD   calls in use would fail"),
+        ("./front", json!({"openConnections": 1}), "BAD   calls in use would fail"),
+        ("./a", json!({"requests": 5, "denied": 5, "outcomes": {"denied": 5}}), "note  already failing"),
+        ("./b", json!({"requests": 9, "denied": 5, "outcomes": {"denied": 5}}), "note  already failing"),
+    ] {
+        let mut survey = survey("Transparent", &mesh(applied), &[inbound("shop/front", "web", counts)]);
+        survey.pods[0].report.as_mut().unwrap().mode = crds::settings::MeshMode::Strict;
+        survey.set_mesh(&mesh("./b"));
+        assert_findings(&calls::check_proposed_calls(&survey, "shop", &[&survey.pods[0]]), &[expected]);
+    }
+}
+
+#[test]
 fn unapplied_request_rules_are_not_confirmed() {
     let mut survey =
         survey("Transparent", &json!({}), &[inbound("shop/front", "web", json!({"requests": 1}))]);

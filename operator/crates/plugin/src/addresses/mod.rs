@@ -4,33 +4,56 @@
 //! string are treated alike. A URL or a `host:port` is an address in any field. A bare name is one only if its
 //! key says so, because `POSTGRES_DB=orders` does not call the Service `orders`.
 
+pub(crate) mod environment;
+
 use std::collections::BTreeMap;
 
+use crds::{config::Transport, names::is_valid_object_name};
+use operator_injection::inject::services::{ServiceInfo, ServicePortInfo};
 use regex::regex;
 
-use super::environment::{Environment, Setting, UNKNOWN};
+use self::environment::{Environment, Setting, UNKNOWN};
 
 const LOCAL_HOSTS: [&str; 4] = ["", "0.0.0.0", "127.0.0.1", "localhost"];
+const LOOPBACK_HOSTS: [&str; 2] = ["127.0.0.1", "localhost"];
+const DEFAULT_PORTS: [(&str, u16); 13] = [
+    ("http", 80),
+    ("ws", 80),
+    ("https", 443),
+    ("wss", 443),
+    ("amqp", 5672),
+    ("amqps", 5671),
+    ("mariadb", 3306),
+    ("mysql", 3306),
+    ("mongodb", 27017),
+    ("nats", 4222),
+    ("postgres", 5432),
+    ("postgresql", 5432),
+    ("redis", 6379),
+];
 const OFF_VALUES: [&str; 6] = ["false", "0", "no", "off", "disable", "disabled"];
 
-pub(super) struct Address {
-    pub(super) source: String,
-    pub(super) scheme: Option<String>,
-    pub(super) host: String,
-    pub(super) port: Option<u16>,
+#[derive(Default)]
+pub(crate) struct Address {
+    pub(crate) source: String,
+    pub(crate) scheme: Option<String>,
+    pub(crate) host: String,
+    pub(crate) port: Option<u16>,
     /// The port in a related field, such as `DB_PORT` for `DB_HOST`.
-    pub(super) related_port: Option<u16>,
+    pub(crate) related_port: Option<u16>,
     /// Whether this seems to be a forward proxy.
-    pub(super) is_proxy: bool,
+    pub(crate) is_proxy: bool,
     /// A setting of the same container that may turn TLS on.
-    pub(super) tls_source: Option<String>,
+    pub(crate) tls_source: Option<String>,
 }
 
 #[derive(Default)]
-pub(super) struct Addresses {
-    pub(super) remote: Vec<Address>,
+pub(crate) struct Addresses {
+    pub(crate) remote: Vec<Address>,
+    /// The addresses on loopback that the pod seems to call.
+    pub(crate) loopback: Vec<Address>,
     /// The ports on which the pod seems to listen, each with the setting that says so.
-    pub(super) local_ports: BTreeMap<u16, String>,
+    pub(crate) local_ports: BTreeMap<u16, String>,
 }
 
 /// A lowercase key and value within a setting.
@@ -40,8 +63,38 @@ struct Field<'a> {
     value: String,
 }
 
+impl Address {
+    /// Returns the namespace and name of the Service that the host would refer to in a pod of `namespace`.
+    pub(crate) fn service_name(&self, namespace: &str) -> Option<(String, String)> {
+        let labels: Vec<&str> = self.host.split('.').collect();
+        let (owner, name) = match labels[..] {
+            [name] => (namespace, name),
+            [name, owner] | [name, owner, "svc", ..] => (owner, name),
+            _ => return None,
+        };
+        (is_valid_object_name(owner) && is_valid_object_name(name))
+            .then(|| (owner.to_owned(), name.to_owned()))
+    }
+
+    /// Returns the port that the address has or, failing that, the ones that it may mean, with the likeliest first.
+    pub(crate) fn likely_ports(&self) -> impl Iterator<Item = u16> {
+        let scheme = self.scheme.as_deref().unwrap_or_default();
+        let default =
+            DEFAULT_PORTS.iter().find(|(name, _)| scheme.split([':', '+']).any(|word| word == *name));
+        let implied = self.related_port.into_iter().chain(default.map(|(_, port)| *port));
+        self.port.into_iter().chain(implied.filter(|_| self.port.is_none()))
+    }
+
+    /// Returns the TCP port of `service` that the address refers to.
+    pub(crate) fn find_port<'a>(&self, service: &'a ServiceInfo) -> Option<&'a ServicePortInfo> {
+        let tcp_ports = || service.ports.iter().filter(|port| port.transport == Some(Transport::Tcp));
+        let likely = self.likely_ports().find_map(|number| tcp_ports().find(|port| port.number == number));
+        likely.or_else(|| tcp_ports().next().filter(|_| self.port.is_none() && service.ports.len() == 1))
+    }
+}
+
 impl Addresses {
-    pub(super) fn find(environment: &Environment) -> Self {
+    pub(crate) fn find(environment: &Environment) -> Self {
         let mut addresses = Self::default();
         for settings in &environment.containers {
             let fields: Vec<Field<'_>> = settings.iter().flat_map(split_into_fields).collect();
@@ -73,9 +126,12 @@ impl Addresses {
             list_scheme = scheme.filter(|_| parts["rest"].is_empty());
             let host = &parts["host"];
             let port = parts.name("port").and_then(|port| port.as_str().parse().ok());
-            if LOCAL_HOSTS.contains(&host) {
+            let is_local = LOCAL_HOSTS.contains(&host);
+            if is_local {
                 self.local_ports.extend(port.map(|port| (port, field.source.to_owned())));
-                continue;
+                if !LOOPBACK_HOSTS.contains(&host) || field.is_own_address() {
+                    continue;
+                }
             }
             let is_address =
                 scheme.is_some() || port.is_some() || host.contains(".svc") || field.address_stem().is_some();
@@ -83,7 +139,8 @@ impl Addresses {
                 continue;
             }
             let related_port = fields.iter().find(|other| other.is_port_of(field));
-            self.remote.push(Address {
+            let list = if is_local { &mut self.loopback } else { &mut self.remote };
+            list.push(Address {
                 source: field.source.to_owned(),
                 scheme: scheme.map(str::to_owned),
                 host: host.to_owned(),
@@ -116,6 +173,11 @@ impl Field<'_> {
 
     fn port_stem(&self) -> Option<&str> {
         Some(&self.key[..regex!(r"[_.-]?port(_?number)?$").find(&self.key)?.start()])
+    }
+
+    fn is_own_address(&self) -> bool {
+        self.address_stem() == Some("") && !self.value.contains("://")
+            || regex!(r"listen|bind").is_match(&self.key)
     }
 
     fn lists_uncalled_hosts(&self) -> bool {

@@ -2,43 +2,65 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::{Api, Client};
 use regex::{Captures, regex};
 use serde_json::Value;
 
-use super::workload::{StringMap, Workload, items, text};
-use crate::manifests::templates::containers;
+use crate::manifests::{
+    templates::containers,
+    values::{StringMap, items, string_map, text},
+};
 
 /// Stands for a value that is secret, or known only in a running pod.
-pub(super) const UNKNOWN: &str = "$";
+pub(crate) const UNKNOWN: &str = "$";
 /// Linux starts no program with a longer variable. The limit also bounds references that multiply.
 const MAX_VALUE_BYTES: usize = 128 << 10;
 
 /// The data of ConfigMaps, by namespace and name.
-pub(super) type ConfigMaps = BTreeMap<(String, String), StringMap>;
+pub(crate) type ConfigMaps = BTreeMap<(String, String), StringMap>;
+
+/// Returns the ConfigMaps among `objects`. `namespace` is the default for those without one.
+pub(crate) fn find_config_maps<'a>(objects: impl Iterator<Item = &'a Value>, namespace: &str) -> ConfigMaps {
+    let to_entry = |object: &Value| {
+        let namespace = object["metadata"]["namespace"].as_str().unwrap_or(namespace);
+        ((namespace.to_owned(), text(&object["metadata"]["name"]).to_owned()), string_map(&object["data"]))
+    };
+    objects.filter(|object| object["kind"] == "ConfigMap").map(to_entry).collect()
+}
+
+/// Adds the ConfigMaps that a pod uses from the cluster, as far as the user may read them.
+pub(crate) async fn fetch_config_maps(client: &Client, pod: &Value, namespace: &str, known: &mut ConfigMaps) {
+    for name in Environment::new(pod, namespace, known).missing_config_maps {
+        if let Ok(found) = Api::<ConfigMap>::namespaced(client.clone(), namespace).get(&name).await {
+            known.insert((namespace.to_owned(), name), found.data.unwrap_or_default());
+        }
+    }
+}
 
 /// A variable, or a container's whole command line.
-pub(super) struct Setting {
+pub(crate) struct Setting {
     /// The setting's name in the output.
-    pub(super) source: String,
+    pub(crate) source: String,
     /// The variable's name. Empty for a command line.
-    pub(super) name: String,
-    pub(super) value: String,
+    pub(crate) name: String,
+    pub(crate) value: String,
 }
 
 #[derive(Default)]
-pub(super) struct Environment {
+pub(crate) struct Environment {
     /// The settings of each container.
-    pub(super) containers: Vec<Vec<Setting>>,
+    pub(crate) containers: Vec<Vec<Setting>>,
     /// The variables that come from Secrets.
-    pub(super) secret_variables: BTreeSet<String>,
-    pub(super) missing_config_maps: BTreeSet<String>,
+    pub(crate) secret_variables: BTreeSet<String>,
+    pub(crate) missing_config_maps: BTreeSet<String>,
 }
 
 impl Environment {
-    pub(super) fn new(workload: &Workload, config_maps: &ConfigMaps) -> Self {
+    pub(crate) fn new(pod: &Value, namespace: &str, config_maps: &ConfigMaps) -> Self {
         let mut environment = Self::default();
-        for container in containers(&workload.pod) {
-            let variables = environment.read_variables(container, workload.namespace(), config_maps);
+        for container in containers(pod) {
+            let variables = environment.read_variables(container, namespace, config_maps);
             let words = items(&container["command"]).chain(items(&container["args"]));
             let command_line = Setting {
                 source: format!("the command line of {}", text(&container["name"])),
