@@ -100,7 +100,11 @@ fn generate_pod(rng: &mut Rng, index: usize, namespace: &str, services: &[Value]
         let suffixes = [String::new(), format!(".{namespace}"), format!(".{namespace}.svc.cluster.local")];
         let host = format!("{name}{}", suffixes[rng.usize(..suffixes.len())]);
         let port = &service["spec"]["ports"][0]["port"];
-        let scheme = if is_http(service) { "http" } else { "https" };
+        let scheme = match service {
+            _ if is_http(service) => "http",
+            _ if is_postgres(service) => "postgres",
+            _ => "https",
+        };
         let mut set = |suffix: &str, value: String| {
             env.push(json!({"name": format!("S{number}_{suffix}"), "value": value}))
         };
@@ -135,11 +139,16 @@ fn is_http(service: &Value) -> bool {
     PORTS.iter().any(|(name, number, is_http)| *is_http && port["name"] == *name && port["port"] == *number)
 }
 
+fn is_postgres(service: &Value) -> bool {
+    service["spec"]["ports"][0]["name"] == "postgres"
+}
+
 fn expected_listeners(pod: &Value, services: &[Value]) -> Vec<String> {
     let calls = pod["metadata"]["annotations"]["calls"].as_str().unwrap_or_default();
     let is_captured = |service: &&Value| {
         let name = &service["metadata"]["name"];
         calls.split(',').any(|called| name == called)
+            && (is_http(service) || is_postgres(service))
             && service["spec"]["clusterIP"].is_null()
             && *name != pod["metadata"]["labels"]["app"]
     };

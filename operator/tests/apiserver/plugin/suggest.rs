@@ -35,28 +35,28 @@ const OTHER_OBJECTS: &str = "
 - {apiVersion: v1, kind: Service, metadata: {name: api, namespace: shut}, spec: {selector: {a: b}, ports: [{port: 80}]}}
 ";
 
-/// Variables or a command line, the listeners that they get, and a part of the comments.
+/// Variables or a command line, the listeners that they get or that would gain nothing (`none`), and a part of the comments.
 const CASES: &[(&str, &str, &str)] = &[
     ("URL=http://api/v1", "http api:80", "from URL; the URL is plaintext HTTP"),
     ("A=HTTP://API.shop B=http://api.shop.svc C=api.shop.svc.corp.internal", "http api:80", "from A, B, C;"),
     ("CART=dns:///cart:7070", "http cart:7070", "the port's name"),
     ("LIST=cart:7070,plain:8080", "http cart:7070, http plain:8080", "the port's number"),
     ("JSON={\"a\":[\"http://api\",\"declared:9000\"]}", "http api:80, http declared:9000", "appProtocol"),
-    ("DB_HOST=db DB_PORT=5433", "tcp db:5433", "nothing says that it is HTTP"),
-    ("DB=jdbc:postgresql://db/orders?password=hunter2", "tcp db:5432", "enabled: false"),
+    ("DB_HOST=db DB_PORT=5433", "none db:5433", "nothing says that it is HTTP"),
+    ("DB=jdbc:postgresql://db/orders?password=hunter2", "tcp db:5432", "health: {postgres: {}}  # skips"),
     ("DB=postgresql+psycopg2://me:a,hunter2@x@db,mysql:3306/a", "tcp db:5432, tcp mysql:3306", ""),
     ("DB=postgres://hunter2:12/hunter2@db/a", "tcp db:5432", ""),
     ("DB=postgres://db:5433/hunter2@db/a", "tcp db:5432", ""),
     ("DB=postgres://me:a@api/hunter2,cart:7070/@db/a?user=me@api", "tcp db:5432", ""),
     ("DB=redis://:8080/hunter2@plain:8080", "tcp plain:8080", ""),
     ("DB=jdbc:postgresql://db:5433/a?password=hunter2@api", "tcp db:5433", ""),
-    ("DB=jdbc:sqlserver://db:5433;password=hunter2@api", "tcp db:5433", ""),
+    ("DB=jdbc:sqlserver://db:5433;password=hunter2@api", "none db:5433", ""),
     ("URLS=http://api:80/a,http://me:a/hunter2@plain:8080", "http api:80, http plain:8080", ""),
     ("URL=http://api/users/me@db", "http api:80", ""),
-    ("DB=Server=db,5433;Password=hunter2", "tcp db:5433", ""),
-    ("DB=Host=db;Port=5433;Password=hunter2 PORT=5000", "tcp db:5433", ""),
+    ("DB=Server=db,5433;Password=hunter2", "none db:5433", ""),
+    ("DB=Host=db;Port=5433;Password=hunter2 PORT=5000", "none db:5433", ""),
     ("DB=root:hunter2@tcp(mysql)/orders", "tcp mysql:3306", ""),
-    ("DB=jdbc:oracle:thin:me/hunter2@db:5432:orders", "tcp db:5432", ""),
+    ("DB=jdbc:oracle:thin:me/hunter2@db:5432:orders", "none db:5432", ""),
     ("A=api URL=http://$(A):80", "http api:80", ""),
     (
         "run --db-host db --db-port=5432 -Dcart.address=cart",
@@ -65,15 +65,27 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     ("sh -c 'curl \"http://api/\"; exec app'", "http api:80", ""),
     ("URL=http://api.open/", "http api.open:80", ""),
+    // What a listener gains.
+    ("URL=http://api/", "http api:80", "# balances each request"),
+    ("DB_HOST=mysql", "tcp mysql:3306", "health: {mysql: {}}"),
+    ("CACHE=redis://plain:8080", "tcp plain:8080", "health: {redis: {}}"),
+    ("CACHE=rediss://plain:8080", "none plain:8080", "only what the Service does"),
+    ("S3_ENDPOINT=http://plain:8080", "http plain:8080", "cache: {}"),
+    ("S3_ENDPOINT=https://plain:8080", "none plain:8080", "add `s3`"),
+    ("ENDPOINT=https://s3.eu-west-1.amazonaws.com", "", "add `s3`"),
+    ("DATA=s3://api/a", "", "add `s3`"),
+    ("run --store=dnssrv+_grpc._tcp.peers.shop.svc", "", "headless"),
+    ("run --store=dns+cart:7070", "none cart:7070", "looks up the servers itself"),
+    ("DB_HOST=%HOST%", "", "DB_HOST has an address in an unknown form"),
     // Doubts about plaintext HTTP.
-    ("URL=https://api:80/", "tcp api:80", "not plaintext HTTP"),
-    ("A=http://api B=tls://api:80 C=http://api", "tcp api:80", ""),
-    ("URL=http://secure/", "tcp secure:80", "usually means TLS"),
-    ("ADDR=opaque:9001", "tcp opaque:9001", "appProtocol"),
-    ("ADDR=h2:9002", "tcp h2:9002", "needs an appProtocol"),
-    ("CART_ADDR=cart:7070 CART_USE_TLS=true", "tcp cart:7070", "CART_USE_TLS may turn TLS on"),
+    ("URL=https://api:80/", "none api:80", "not plaintext HTTP"),
+    ("A=http://api B=tls://api:80 C=http://api", "none api:80", ""),
+    ("URL=http://secure/", "none secure:80", "usually means TLS"),
+    ("ADDR=opaque:9001", "none opaque:9001", "appProtocol"),
+    ("ADDR=h2:9002", "none h2:9002", "needs an appProtocol"),
+    ("CART_ADDR=cart:7070 CART_USE_TLS=true", "none cart:7070", "CART_USE_TLS may turn TLS on"),
     ("CART_ADDR=cart:7070 CART_USE_TLS=false", "http cart:7070", ""),
-    ("HTTPS_PROXY=http://plain:8080 NO_PROXY=api.shop.svc", "tcp plain:8080", "forward proxy"),
+    ("HTTPS_PROXY=http://plain:8080 NO_PROXY=api.shop.svc", "none plain:8080", "forward proxy"),
     // These addresses are left alone.
     ("POSTGRES_DB=db FILE=sqlite:///db BUCKET=s3://api/a AT=12:30", "", "gets no policy"),
     ("URL=http://peers/", "", "headless"),
@@ -156,6 +168,9 @@ fn describe_listeners(output: &str) -> Result<String> {
             }
         }
     }
+    let useless =
+        output.lines().filter_map(|line| line.strip_prefix("# Left alone: Service ")?.split_once(", from "));
+    listeners.extend(useless.map(|(service, _)| format!("none {service}")));
     Ok(listeners.join(", "))
 }
 
@@ -204,10 +219,65 @@ async fn reads_config_maps_but_no_secrets() -> Result<()> {
         ],
     });
     let output = suggest(&Workstation::new().await?, &[deployment("web", container)])?;
-    assert_eq!(describe_listeners(&output)?, "http cart:7070, tcp db:5433");
+    assert_eq!(describe_listeners(&output)?, "http cart:7070, none db:5433");
     for note in ["no ConfigMap absent in these files", "never read: API_URL, all variables of Secret keys"] {
         ensure!(output.contains(note), "{output}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn reads_mounted_files_and_probes() -> Result<()> {
+    let files = json!({
+        "a.yaml": "# See http://cart:7070\nstorage:\n  s3:\n    endpoint: minio:9000\n    password: hunter2\n",
+        "b.ini": "[database]\nHOST = db\nPORT = 5432\n",
+        "c.json": r#"{"url":"http://api/"}"#,
+        "d.txt": "a ".repeat(100_000),
+    });
+    let mut web = deployment("web", json!({}));
+    web["spec"]["template"]["spec"]["volumes"] = json!([
+        {"name": "a", "projected": {"sources": [{"configMap": {"name": "files"}}]}},
+        {"name": "b", "secret": {"secretName": "keys"}},
+    ]);
+    let workstation = Workstation::new().await?;
+    for (scheme, expected) in [
+        ("HTTP", "http minio:9000, http api:80, tcp db:5432"),
+        ("HTTPS", "http api:80, tcp db:5432, none minio:9000"),
+    ] {
+        let probe = json!({"httpGet": {"port": "main", "scheme": scheme}});
+        let spec = json!({"selector": {"name": "minio"}, "ports": [{"name": "api", "port": 9000}]});
+        let output = suggest(
+            &workstation,
+            &[
+                web.clone(),
+                deployment(
+                    "minio",
+                    json!({"ports": [{"name": "main", "containerPort": 9000}], "readinessProbe": probe}),
+                ),
+                json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "minio"}, "spec": spec}),
+                json!({"kind": "ConfigMap", "metadata": {"name": "files"}, "data": files}),
+            ],
+        )?;
+        assert_eq!(describe_listeners(&output)?, expected, "{output}");
+        assert_eq!(output.contains("cache: {}"), scheme == "HTTP", "{output}");
+        for note in [
+            "from b.ini in ConfigMap files",
+            "d.txt in ConfigMap files is too large",
+            "the files of Secret keys",
+        ] {
+            ensure!(output.contains(note), "{note}: {output}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn unreadable_service_is_an_error() -> Result<()> {
+    let service =
+        json!({"kind": "Service", "metadata": {"name": "quoted"}, "spec": {"ports": [{"port": "80"}]}});
+    let result =
+        suggest(&Workstation::new().await?, &[deployment("web", container("URL=http://quoted")), service]);
+    ensure!(result.is_err_and(|error| error.to_string().contains("Service quoted: spec.ports[0].port")));
     Ok(())
 }
 
@@ -289,7 +359,7 @@ async fn reads_cluster_with_few_permissions() -> Result<()> {
             .ok()
             .filter(|output| output.succeeded)
     });
-    assert_eq!(describe_listeners(&output.stdout)?, "http api:80, tcp db:5433");
+    assert_eq!(describe_listeners(&output.stdout)?, "http api:80, none db:5433");
     ensure!(
         output.stdout.contains("OTHER names a host that is not a Service that you can read"),
         "{output:?}"

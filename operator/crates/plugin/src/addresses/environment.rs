@@ -1,4 +1,4 @@
-//! Computes the variables and arguments that a container starts with, as the kubelet does, but without Secrets.
+//! Computes the variables, arguments and files that a container starts with, as the kubelet does, but without Secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,22 +38,23 @@ pub(crate) async fn fetch_config_maps(client: &Client, pod: &Value, namespace: &
     }
 }
 
-/// A variable, or a container's whole command line.
+/// A variable, a mounted file, or a container's whole command line.
 pub(crate) struct Setting {
     /// The setting's name in the output.
     pub(crate) source: String,
-    /// The variable's name. Empty for a command line.
+    /// The variable's name. Empty for the others.
     pub(crate) name: String,
     pub(crate) value: String,
 }
 
 #[derive(Default)]
 pub(crate) struct Environment {
-    /// The settings of each container.
-    pub(crate) containers: Vec<Vec<Setting>>,
-    /// The variables that come from Secrets.
-    pub(crate) secret_variables: BTreeSet<String>,
+    /// The settings of each container, and each file on its own.
+    pub(crate) groups: Vec<Vec<Setting>>,
+    /// The variables and files that come from Secrets.
+    pub(crate) secrets: BTreeSet<String>,
     pub(crate) missing_config_maps: BTreeSet<String>,
+    pub(crate) oversized_files: BTreeSet<String>,
 }
 
 impl Environment {
@@ -69,9 +70,38 @@ impl Environment {
             };
             let settings =
                 variables.into_iter().map(|(name, value)| Setting { source: name.clone(), name, value });
-            environment.containers.push(settings.chain([command_line]).collect());
+            environment.groups.push(settings.chain([command_line]).collect());
+        }
+        for volume in items(&pod["spec"]["volumes"]) {
+            for source in items(&volume["projected"]["sources"]).chain([volume]) {
+                environment.read_files(source, namespace, config_maps);
+            }
         }
         environment
+    }
+
+    fn read_files(&mut self, volume: &Value, namespace: &str, config_maps: &ConfigMaps) {
+        let secret = volume["secret"]["secretName"].as_str().or(volume["secret"]["name"].as_str());
+        self.secrets.extend(secret.map(|name| format!("the files of Secret {name}")));
+        // Kubernetes mounts its CA in every pod.
+        let Some(name) = volume["configMap"]["name"].as_str().filter(|name| *name != "kube-root-ca.crt")
+        else {
+            return;
+        };
+        let files = config_maps.get(&(namespace.to_owned(), name.to_owned()));
+        self.missing_config_maps.extend(files.is_none().then(|| name.to_owned()));
+        for (key, content) in files.into_iter().flatten() {
+            let source = format!("{key} in ConfigMap {name}");
+            if content.len() > MAX_VALUE_BYTES {
+                self.oversized_files.insert(source);
+                continue;
+            }
+            // YAML, JSON, TOML and INI all become `key=value`, without their comments.
+            let content = regex!(r"(?m)(^|\s)[#;].*").replace_all(content, "");
+            let value =
+                regex!(r#"(\w)(?:["']:[ \t]*|[ \t]*[:=][ \t]+)"#).replace_all(&content, "$1=").into_owned();
+            self.groups.push(vec![Setting { source, name: String::new(), value }]);
+        }
     }
 
     fn read_variables(&mut self, container: &Value, namespace: &str, config_maps: &ConfigMaps) -> StringMap {
@@ -87,7 +117,7 @@ impl Environment {
                 variables.insert(format!("{}{key}", text(&source["prefix"])), value.clone());
             }
             let secret = source["secretRef"]["name"].as_str();
-            self.secret_variables.extend(secret.map(|name| format!("all variables of Secret {name}")));
+            self.secrets.extend(secret.map(|name| format!("all variables of Secret {name}")));
         }
         for variable in items(&container["env"]) {
             let name = text(&variable["name"]).to_owned();
@@ -97,7 +127,7 @@ impl Environment {
             } else if from["fieldRef"]["fieldPath"] == "metadata.namespace" {
                 namespace.to_owned()
             } else {
-                self.secret_variables.extend(from.get("secretKeyRef").map(|_| name.clone()));
+                self.secrets.extend(from.get("secretKeyRef").map(|_| name.clone()));
                 let reference = &from["configMapKeyRef"];
                 let value = find_config_map(reference).and_then(|data| data.get(text(&reference["key"])));
                 value.map_or(UNKNOWN, String::as_str).to_owned()

@@ -1,4 +1,4 @@
-//! Finds network addresses in a container's variables and arguments.
+//! Finds network addresses in a container's variables, arguments and files.
 //!
 //! Each setting is split into fields, so that `DB_HOST=db`, `--db-host db` and the `host=db` of a connection
 //! string are treated alike. A URL or a `host:port` is an address in any field. A bare name is one only if its
@@ -6,7 +6,7 @@
 
 pub(crate) mod environment;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crds::{config::Transport, names::is_valid_object_name};
 use operator_injection::inject::services::{ServiceInfo, ServicePortInfo};
@@ -43,6 +43,8 @@ pub(crate) struct Address {
     pub(crate) related_port: Option<u16>,
     /// Whether this seems to be a forward proxy.
     pub(crate) is_proxy: bool,
+    /// Whether the key or the host suggests an S3 endpoint.
+    pub(crate) is_s3: bool,
     /// A setting of the same container that may turn TLS on.
     pub(crate) tls_source: Option<String>,
 }
@@ -52,6 +54,8 @@ pub(crate) struct Addresses {
     pub(crate) remote: Vec<Address>,
     /// The addresses on loopback that the pod seems to call.
     pub(crate) loopback: Vec<Address>,
+    /// The settings that have an address in an unknown form.
+    pub(crate) unparsed: BTreeSet<String>,
     /// The ports on which the pod seems to listen, each with the setting that says so.
     pub(crate) local_ports: BTreeMap<u16, String>,
 }
@@ -96,7 +100,7 @@ impl Address {
 impl Addresses {
     pub(crate) fn find(environment: &Environment) -> Self {
         let mut addresses = Self::default();
-        for settings in &environment.containers {
+        for settings in &environment.groups {
             let fields: Vec<Field<'_>> = settings.iter().flat_map(split_into_fields).collect();
             let mut remote_fields = Vec::new();
             for field in fields.iter().filter(|field| !field.lists_uncalled_hosts()) {
@@ -120,7 +124,12 @@ impl Addresses {
             r"^(?:[^/]*=)?(?:(?<scheme>[a-z][a-z0-9+:-]*)://)?(?<host>[a-z0-9_.$-]*)(?::(?<port>\d+))?(?<rest>$|[/?#:])"
         );
         let mut list_scheme = None;
-        for parts in field.value.split(',').filter_map(|item| syntax.captures(item)) {
+        for item in field.value.split(',') {
+            let Some(parts) = syntax.captures(item) else {
+                let is_address = item.contains("://") || field.address_stem().is_some();
+                self.unparsed.extend(is_address.then(|| field.source.to_owned()));
+                continue;
+            };
             // In `mongodb://a,b/orders`, the scheme applies up to the path.
             let scheme = parts.name("scheme").map(|scheme| scheme.as_str()).or(list_scheme);
             list_scheme = scheme.filter(|_| parts["rest"].is_empty());
@@ -147,6 +156,10 @@ impl Addresses {
                 port,
                 related_port: related_port.and_then(|other| other.value.parse().ok()),
                 is_proxy: field.key.contains("proxy"),
+                is_s3: !field.key.contains("console")
+                    && [&field.key, host]
+                        .iter()
+                        .any(|text| regex!(r"(^|[^a-z])(s3a?|minio|rgw)([^a-z]|$)").is_match(text)),
                 tls_source: fields
                     .iter()
                     .find(|other| other.enables_tls())
@@ -219,8 +232,9 @@ fn normalize_urls(text: &str) -> String {
         (regex!(r"server=(?:tcp:)?([\w.-]+),(\d+)"), "server=$1:$2"),
         // These schemes name gRPC's resolver, not a protocol.
         (regex!(r"\b(dns|passthrough):///"), ""),
+        (regex!(r"\bdns(srv|srvnoa)?\+(_[\w-]+\._tcp\.)?"), "dns+srv://"),
         // The host of these URLs is a bucket.
-        (regex!(r"\b(s3a?|gs)://\S*"), ""),
+        (regex!(r"\b(s3a?|gs)://\S*"), "https://$1.bucket.invalid"),
     ];
     rewrites
         .into_iter()

@@ -7,9 +7,12 @@ use std::{
 };
 
 use crds::{names::annotations::EXPORT_TO, policy::SidecarPolicy};
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use kube::{Api, ResourceExt, api::ListParams};
-use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
+use operator_diagnosis::{
+    listing::visit_all,
+    policy_source::{KubePolicySource, PolicySource},
+};
 use operator_injection::{
     index::NamespaceInfo,
     inject::{
@@ -18,7 +21,7 @@ use operator_injection::{
     },
 };
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::workload::Workload;
 use crate::{
@@ -42,6 +45,8 @@ pub(super) struct Objects {
     pub(super) has_node_agent: bool,
     services: BTreeMap<(String, String), Arc<ServiceInfo>>,
     namespaces: BTreeMap<String, NamespaceInfo>,
+    /// The pods and templates that the Services may select.
+    pub(super) servers: Vec<Workload>,
 }
 
 impl Objects {
@@ -54,6 +59,7 @@ impl Objects {
         objects.config_maps =
             find_config_maps(manifests.iter().copied(), default_namespace.unwrap_or("default"));
         for &object in manifests {
+            objects.servers.extend(Workload::find_all(object, default_namespace));
             let metadata = &object["metadata"];
             let namespace = metadata["namespace"].as_str().or(default_namespace).unwrap_or("default");
             let name = text(&metadata["name"]).to_owned();
@@ -85,6 +91,12 @@ impl Objects {
         let list_error =
             |error| ClusterError::api(format!("list the Services of namespace {namespace}"), error);
         objects.add_services(namespace, services.map_err(list_error)?);
+        let pods = Api::<Pod>::namespaced(client.clone(), namespace);
+        // Without the pods, a port's probe is only no evidence.
+        _ = visit_all(&pods, ListParams::default(), |pod| {
+            objects.servers.extend(Workload::find_all(&json!(pod), None))
+        })
+        .await;
         let mut foreign_services = BTreeSet::new();
         for workload in workloads {
             fetch_config_maps(client, &workload.pod, namespace, &mut objects.config_maps).await;

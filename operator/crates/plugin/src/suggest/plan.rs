@@ -15,7 +15,11 @@ use operator_injection::inject::{
 };
 use serde_json::{Value, json};
 
-use super::{objects::Objects, protocol, workload::Workload};
+use super::{
+    objects::Objects,
+    protocol::{self, Database},
+    workload::Workload,
+};
 use crate::{
     addresses::{
         Address, Addresses,
@@ -27,6 +31,7 @@ use crate::{
 
 /// The label to add to pods that their own labels do not tell from other pods.
 const SELECTOR_LABEL: &str = "sidecar-policy";
+const S3_HINT: &str = " To cache S3 that no listener serves, add `s3`: see docs/guides/aws-s3.md.";
 /// The schema's limit for each kind of listener.
 const MAX_LISTENERS: usize = 16;
 /// Leaves room for a number in a name of 63 characters.
@@ -48,6 +53,8 @@ pub(super) struct Listener {
     pub(super) name: String,
     pub(super) kind: ListenerKind,
     pub(super) reason: String,
+    pub(super) is_s3: bool,
+    pub(super) database: Option<&'static Database>,
     pub(super) sources: BTreeSet<String>,
     pub(super) service: String,
     /// The Service's namespace, unless it is the workload's.
@@ -102,15 +109,40 @@ impl<'a> Suggestion<'a> {
         let addresses = Addresses::find(&environment);
         for address in &addresses.remote {
             if let Err(reason) = self.add_listener(address, &addresses) {
-                self.notes.insert(format!("Left alone: {} names {reason}.", address.source));
+                let hint = if address.is_s3 { S3_HINT } else { "" };
+                self.notes.insert(format!("Left alone: {} names {reason}.{hint}", address.source));
             }
         }
-        for name in environment.missing_config_maps {
-            self.notes.insert(format!("Not seen: there is no ConfigMap {name} {}.", self.objects.location));
+        let is_useless =
+            |listener: &mut Listener| listener.kind == ListenerKind::Tcp && listener.database.is_none();
+        for Listener { service, port, sources, reason, is_s3, .. } in
+            self.listeners.extract_if(.., is_useless)
+        {
+            let sources = Vec::from_iter(sources).join(", ");
+            let hint = if is_s3 { S3_HINT } else { "" };
+            self.notes.insert(format!(
+                "Left alone: Service {service}:{port}, from {sources}; {reason}, and a tcp listener would do only what \
+                 the Service does.{hint}"
+            ));
         }
-        if !environment.secret_variables.is_empty() {
-            let variables = Vec::from_iter(environment.secret_variables).join(", ");
-            self.notes.insert(format!("Not seen, because Secrets are never read: {variables}."));
+        let location = self.objects.location;
+        self.notes.extend(
+            addresses
+                .unparsed
+                .iter()
+                .map(|source| format!("Left alone: {source} has an address in an unknown form.")),
+        );
+        self.notes
+            .extend(environment.oversized_files.iter().map(|file| format!("Not seen: {file} is too large.")));
+        self.notes.extend(
+            environment
+                .missing_config_maps
+                .iter()
+                .map(|name| format!("Not seen: there is no ConfigMap {name} {location}.")),
+        );
+        if !environment.secrets.is_empty() {
+            let secrets = Vec::from_iter(environment.secrets).join(", ");
+            self.notes.insert(format!("Not seen, because Secrets are never read: {secrets}."));
         }
     }
 
@@ -120,7 +152,13 @@ impl<'a> Suggestion<'a> {
         let port = address
             .find_port(&service)
             .ok_or_else(|| format!("Service {name}, but none of its TCP ports"))?;
-        let (kind, reason) = protocol::choose_listener(address, port);
+        let mut servers = self
+            .objects
+            .servers
+            .iter()
+            .filter(|server| server.namespace() == owner && service.selects(&server.labels));
+        let (kind, reason) =
+            protocol::choose_listener(address, port, servers.find_map(|server| server.probe_scheme(port)));
         let namespace = (owner != self.workload.namespace()).then_some(owner);
         let is_same = |listener: &Listener| {
             (&listener.service, &listener.namespace, listener.port) == (&name, &namespace, port.number)
@@ -134,6 +172,8 @@ impl<'a> Suggestion<'a> {
                 name: unique_name(&name, &mut names),
                 kind,
                 reason: reason.clone(),
+                is_s3: false,
+                database: protocol::find_database(address, port),
                 sources: BTreeSet::new(),
                 service: name,
                 namespace,
@@ -146,6 +186,7 @@ impl<'a> Suggestion<'a> {
         if kind == ListenerKind::Tcp {
             (listener.kind, listener.reason) = (kind, reason);
         }
+        listener.is_s3 |= address.is_s3;
         listener.is_absolute |= address.host.ends_with('.');
         listener.sources.insert(address.source.clone());
         Ok(())

@@ -17,8 +17,55 @@ const HTTP2_WORDS: [&str; 2] = ["h2c", "http2"];
 const HTTP_PORTS: [u16; 6] = [80, 8080, 50051, 4317, 4318, 9411];
 const TLS_PORTS: [u16; 4] = [443, 6443, 8443, 9443];
 
-/// Returns the kind of listener, and the reason for it.
-pub(super) fn choose_listener(address: &Address, port: &ServicePortInfo) -> (ListenerKind, String) {
+/// A server that a TCP listener can check better than by connecting.
+pub(super) struct Database {
+    /// Its schemes and the names of its port, and its usual port.
+    names: [&'static str; 2],
+    port: u16,
+    pub(super) health: &'static str,
+    pub(super) gain: &'static str,
+}
+
+const DATABASES: [Database; 3] = [
+    Database {
+        names: ["postgres", "postgresql"],
+        port: 5432,
+        health: "postgres",
+        gain: "skips a server that accepts no sessions",
+    },
+    Database {
+        names: ["mysql", "mariadb"],
+        port: 3306,
+        health: "mysql",
+        gain: "skips a server that accepts no logins; create the user sidecar to keep its log quiet",
+    },
+    Database {
+        names: ["redis", "valkey"],
+        port: 6379,
+        health: "redis",
+        gain: "skips a server that is loading its data; add passwordSecret if it has a password",
+    },
+];
+
+pub(super) fn find_database(address: &Address, port: &ServicePortInfo) -> Option<&'static Database> {
+    let declared = [&port.name, &port.app_protocol].map(|name| name.trim_start_matches("tcp-"));
+    let is_match = |database: &&Database| match &address.scheme {
+        Some(scheme) => scheme.split([':', '+']).any(|word| database.names.contains(&word)),
+        None => port.number == database.port || declared.iter().any(|name| database.names.contains(name)),
+    };
+    // Only Redis needs TLS before it answers a check.
+    DATABASES
+        .iter()
+        .find(is_match)
+        .filter(|database| database.health != "redis" || address.tls_source.is_none())
+}
+
+/// Returns the kind of listener, and the reason for it. `probe` is the scheme by which the kubelet probes the port.
+pub(super) fn choose_listener(
+    address: &Address,
+    port: &ServicePortInfo,
+    probe: Option<&str>,
+) -> (ListenerKind, String) {
     let target_name = port.target_port_name.as_deref().unwrap_or_default();
     let is_named =
         |words: &[&str]| port.name.split('-').chain(target_name.split('-')).any(|word| words.contains(&word));
@@ -28,6 +75,11 @@ pub(super) fn choose_listener(address: &Address, port: &ServicePortInfo) -> (Lis
     let tls_source = address.tls_source.as_ref().filter(|_| is_http_url.is_none());
     let doubts = [
         (address.is_proxy, "it may be a forward proxy"),
+        (
+            address.scheme.as_ref().is_some_and(|scheme| scheme.ends_with("+srv")),
+            "its client looks up the servers itself",
+        ),
+        (probe == Some("HTTPS"), "its pods are probed with HTTPS"),
         (is_http_url == Some(false), "the URL is not plaintext HTTP"),
         (port.mesh_protocol == MeshProtocol::Opaque, "its appProtocol is not plaintext HTTP"),
         (is_named(&OTHER_WORDS), "the port's name says TLS or TCP"),
@@ -38,6 +90,7 @@ pub(super) fn choose_listener(address: &Address, port: &ServicePortInfo) -> (Lis
         (is_http_url == Some(true), "the URL is plaintext HTTP"),
         (port.mesh_protocol == MeshProtocol::Http, "its appProtocol says HTTP or gRPC"),
         (is_named(&HTTP_WORDS), "the port's name says HTTP or gRPC"),
+        (probe.is_some(), "its pods are probed with HTTP on that port"),
         (is_http_port, "the port's number usually means HTTP or gRPC"),
     ];
     let first =

@@ -5,10 +5,13 @@ use std::io::{self, Write};
 use crds::{listener::ListenerKind, names::annotations::INJECT};
 use serde_json::Value;
 
-use super::plan::{Listener, Suggestion};
+use super::{
+    plan::{Listener, Suggestion},
+    protocol::Database,
+};
 use crate::manifests::yaml;
 
-const LIMITS: &str = "Only variables and command lines were read. Add the addresses in code, files and Secrets, and\n\
+const LIMITS: &str = "Only variables, command lines and ConfigMaps were read. Add the addresses in code and Secrets, and\n\
                       declare each port that the pods listen on. Then run `kubectl sidecar check -f` on all files.";
 
 pub(super) fn write_suggestions(suggestions: &[Suggestion<'_>], mut out: impl Write) -> io::Result<()> {
@@ -68,8 +71,8 @@ fn write_policy(suggestion: &Suggestion<'_>, out: &mut dyn Write) -> io::Result<
         )?;
     }
     for (kind, purpose) in [
-        (ListenerKind::Http, "balances requests; move a listener to tcp if its client uses TLS"),
-        (ListenerKind::Tcp, "balances connections; as with the Service, no probes and no idle timeout"),
+        (ListenerKind::Http, "remove a listener if its client uses TLS"),
+        (ListenerKind::Tcp, "as with the Service, no idle timeout"),
     ] {
         let mut listeners = suggestion.listeners.iter().filter(|listener| listener.kind == kind).peekable();
         if listeners.peek().is_some() {
@@ -91,11 +94,21 @@ fn write_listener(listener: &Listener, out: &mut dyn Write) -> io::Result<()> {
         scalar(&listener.service),
         listener.port
     )?;
-    if listener.kind == ListenerKind::Tcp {
-        // MySQL blocks a host that connects without logging in, and a subscriber can be silent for hours.
-        writeln!(out, "    health: {{enabled: false}}\n    timeouts: {{idle: 0s}}")?;
+    match listener.database.filter(|_| listener.kind == ListenerKind::Tcp) {
+        // A pooled connection or a subscriber can be silent for hours.
+        Some(Database { health, gain, .. }) => {
+            writeln!(out, "    health: {{{health}: {{}}}}  # {gain}\n    timeouts: {{idle: 0s}}")
+        }
+        None if listener.is_s3 => writeln!(
+            out,
+            "    cache: {{}}  # serves repeated reads from 1Gi of the pod's disk; the server still authorizes each"
+        ),
+        None => comment(
+            out,
+            "    ",
+            "balances each request instead of each connection, and retries it if that is safe",
+        ),
     }
-    Ok(())
 }
 
 fn namespace_field(namespace: Option<&str>) -> String {

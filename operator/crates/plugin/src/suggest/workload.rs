@@ -1,6 +1,6 @@
 //! A pod template, and what identifies its pods.
 
-use operator_injection::inject::uninject::without_sidecar;
+use operator_injection::inject::{services::ServicePortInfo, uninject::without_sidecar};
 use serde_json::Value;
 
 use crate::manifests::{
@@ -57,6 +57,25 @@ impl Workload {
             })
         };
         templates::find_pods(object).iter().filter_map(to_workload).collect()
+    }
+
+    /// Returns the scheme of an HTTP probe of the container port behind a Service's `port`.
+    pub(super) fn probe_scheme(&self, port: &ServicePortInfo) -> Option<&str> {
+        templates::containers(&self.pod).find_map(|container| {
+            let number = |port: &Value| match items(&container["ports"]).find(|named| named["name"] == *port)
+            {
+                Some(named) => named["containerPort"].as_u64(),
+                None => port.as_u64(),
+            };
+            let target = port
+                .target_port
+                .map(u64::from)
+                .or_else(|| number(&port.target_port_name.as_deref()?.into()))?;
+            let probes = ["readinessProbe", "livenessProbe", "startupProbe"]
+                .map(|kind| container[kind].get("httpGet"));
+            let probe = probes.into_iter().flatten().find(|probe| number(&probe["port"]) == Some(target))?;
+            Some(probe["scheme"].as_str().unwrap_or("HTTP"))
+        })
     }
 
     pub(super) fn namespace(&self) -> &str {
