@@ -3,7 +3,7 @@
 //! The Gateway API CRDs are optional and installed separately. Missing kinds are probed once a minute, and
 //! everything else works without them.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use kube::{
@@ -15,7 +15,7 @@ use operator_injection::index::{GrantObject, Index, ReferenceGrantInfo, RouteInf
 use serde::de::DeserializeOwned;
 use tracing::{debug, warn};
 
-use super::watch_loop::{KindUnavailable, run_watch_while_available};
+use super::watch_loop::{KindUnavailable, run_watch_loop};
 
 /// Interval between attempts to watch an unavailable kind.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
@@ -59,7 +59,7 @@ where
     async move {
         let mut was_not_found = false;
         loop {
-            let reason = run_watch_while_available(&client, config.clone(), &index, on_event).await;
+            let reason = run_watch_loop(&client, config.clone(), &index, on_event, |_| pending().boxed(), true).await;
             let resource = K::plural(&());
             match reason {
                 KindUnavailable::NotFound => debug!(%resource, "the API server does not serve this resource"),

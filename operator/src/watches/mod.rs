@@ -35,7 +35,7 @@ pub(crate) use self::watch_loop::run_watch;
 use self::{
     api_probe::run_probe_loop,
     gateway::{watch_grants, watch_optional_kind, watch_routes},
-    watch_loop::run_watch_with_relist,
+    watch_loop::run_watch_loop,
 };
 
 /// Page size for listing pods and EndpointSlices, which are large.
@@ -145,9 +145,8 @@ fn watch_pods(client: &Client, config: watcher::Config, index: &Arc<Index>) -> B
         let changes = index.pods.apply_event(event, |pod| index.parse_pod(pod));
         index.on_pods_changed(&changes);
     };
-    let watch_task = run_watch_with_relist(client, config, index, on_event, |index| {
-        index.pod_relist_requested.notified().boxed()
-    });
+    let relist: fn(&Index) -> BoxFuture<'_, ()> = |index| index.pod_relist_requested.notified().boxed();
+    let watch_task = run_watch_loop(client, config, index, on_event, relist, false);
     let index = Arc::clone(index);
     async move {
         index.namespaces.wait_until_synced().await;

@@ -33,21 +33,7 @@ pub(crate) fn run_watch<K>(
 where
     K: Resource<DynamicType = ()> + DeserializeOwned + Send + 'static,
 {
-    run_watch_with_relist(client, config, index, on_event, |_| pending().boxed())
-}
-
-/// Like [`run_watch`], but relists whenever the future returned by `relist` completes.
-pub(super) fn run_watch_with_relist<K>(
-    client: &Client,
-    config: watcher::Config,
-    index: &Arc<Index>,
-    on_event: impl Fn(&Index, Event<K>) + Send + 'static,
-    relist: impl Fn(&Index) -> BoxFuture<'_, ()> + Send + 'static,
-) -> BoxFuture<'static, ()>
-where
-    K: Resource<DynamicType = ()> + DeserializeOwned + Send + 'static,
-{
-    run_watch_loop(client, config, index, on_event, relist, false).map(drop).boxed()
+    run_watch_loop(client, config, index, on_event, |_| pending().boxed(), false).map(drop).boxed()
 }
 
 /// The reason a resource kind cannot be watched.
@@ -58,21 +44,9 @@ pub(super) enum KindUnavailable {
     Forbidden,
 }
 
-/// Like [`run_watch`], but returns when the API server responds with 404 or 403.
-pub(super) async fn run_watch_while_available<K>(
-    client: &Client,
-    config: watcher::Config,
-    index: &Arc<Index>,
-    on_event: impl Fn(&Index, Event<K>) + Send + 'static,
-) -> KindUnavailable
-where
-    K: Resource<DynamicType = ()> + DeserializeOwned + Send + 'static,
-{
-    run_watch_loop(client, config, index, on_event, |_| pending().boxed(), true).await
-}
-
-/// Runs the watch loop. If `stop_if_unavailable` is set, returns on a 404 or 403 instead of retrying.
-fn run_watch_loop<K>(
+/// Like [`run_watch`], but relists whenever the future returned by `relist` completes. If `stop_if_unavailable` is
+/// set, returns on a 404 or 403 instead of retrying.
+pub(super) fn run_watch_loop<K>(
     client: &Client,
     config: watcher::Config,
     index: &Arc<Index>,

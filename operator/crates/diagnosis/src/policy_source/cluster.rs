@@ -31,6 +31,12 @@ pub struct KubePolicySource {
     pub index: Arc<Index>,
 }
 
+/// Asks the API server for the policies of a namespace, including the cluster policies that select it.
+pub async fn fetch_policies(client: &Client, namespace: &str) -> Result<PolicyList, kube::Error> {
+    let source = KubePolicySource { client: client.clone(), index: Arc::default() };
+    source.fetch_policies(namespace).await.map_err(|error| error.source)
+}
+
 impl PolicySource for KubePolicySource {
     fn cached_policies(&self, namespace: &str) -> PolicyList {
         self.index.effective_policies(namespace)

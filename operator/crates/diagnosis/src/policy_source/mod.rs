@@ -15,7 +15,7 @@ use operator_injection::{
 };
 use serde_json::Value;
 
-pub use self::cluster::KubePolicySource;
+pub use self::cluster::{KubePolicySource, fetch_policies};
 
 /// A failure to list policies from the API server. The client can only retry.
 #[derive(Debug, thiserror::Error)]

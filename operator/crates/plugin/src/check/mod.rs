@@ -351,8 +351,7 @@ async fn check_permissions(client: &Client, namespace: &str) -> Finding {
     }
 }
 
-/// Reports which hostnames are redirected to sidecars, and which bypass the sidecar despite a policy. Returns
-/// no findings if no policy redirects a hostname.
+/// Reports which hostnames are redirected to sidecars, if any.
 async fn check_captured_names(client: &Client, namespace: &str) -> Vec<Finding> {
     let (captured, redirect_error) = match captured_names::fetch_captured_hosts(client, namespace).await {
         Ok(captures) if captures.names.is_empty() => return Vec::new(),
@@ -360,14 +359,8 @@ async fn check_captured_names(client: &Client, namespace: &str) -> Vec<Finding> 
         Err(error) => return vec![Finding::unknown("captured names", &error)],
     };
     let text = format!("sidecars in namespace {namespace} capture these names: {captured}");
-    let mut findings = vec![Finding::ok(text)];
     let has_no_effect = |why| Finding::note(format!("capture: Redirect has no effect: {why}"));
-    findings.extend(redirect_error.map(has_no_effect));
-    match captured_names::fetch_bypassed_hostnames(client, namespace).await {
-        Ok(bypassed) => findings.extend(bypassed.into_iter().map(Finding::note)),
-        Err(error) => findings.push(Finding::unknown("names that bypass the sidecar", &error)),
-    }
-    findings
+    [Finding::ok(text)].into_iter().chain(redirect_error.map(has_no_effect)).collect()
 }
 
 #[cfg(test)]

@@ -55,6 +55,9 @@ pub(crate) async fn check_running(
     problems.extend(check_idle_listeners(client, &observation.survey).await);
 
     let mut findings = mesh::check_cluster(client, &observation.survey).await;
+    let unmeshed = observation.survey.pods.iter().filter(|pod| pod.mesh.capture.is_none());
+    let bypasses = mesh::describe_bypasses(unmeshed.filter(|pod| pod.namespace() == fallback_namespace));
+    findings.extend(bypasses.into_iter().map(Finding::note));
     findings.extend(unknown);
     findings.extend(observation.unread.iter().map(|(subject, error)| match error {
         kube::Error::Api(status) if status.is_not_found() && subject == POLICIES => {

@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::manifests::{
     documents::{Document, find_object},
     templates::containers,
+    values::{items, text},
 };
 
 /// A container that calls the listener, with those of its variables that the manifests show.
@@ -68,10 +69,9 @@ fn clients<'a>(
 
 impl<'a> Client<'a> {
     fn new(container: &'a Value, namespace: &str, manifests: &'a [Document]) -> Self {
-        let text = |value: &'a Value| value.as_str().unwrap_or_default();
         let mut variables = BTreeMap::new();
         let mut has_unknown_source = false;
-        for source in container["envFrom"].as_array().into_iter().flatten() {
+        for source in items(&container["envFrom"]) {
             // A Secret with `data` is encoded, and counts as unknown.
             let data = match source["secretRef"]["name"].as_str() {
                 Some(name) => find_object(manifests, "Secret", namespace, name)
@@ -86,7 +86,7 @@ impl<'a> Client<'a> {
                 entries.map(|(key, value)| (format!("{}{key}", text(&source["prefix"])), text(value))),
             );
         }
-        let own = container["env"].as_array().into_iter().flatten();
+        let own = items(&container["env"]);
         variables.extend(own.map(|variable| (text(&variable["name"]).to_owned(), text(&variable["value"]))));
         Self { name: text(&container["name"]), variables, has_unknown_source }
     }

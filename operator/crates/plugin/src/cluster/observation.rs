@@ -16,7 +16,7 @@ use kube::{Api, Client, ResourceExt, api::ListParams};
 use operator_diagnosis::{
     diagnosis::{ClusterObjects, NamespaceLabels, PolicyState, Problem, diagnose},
     listing::{list_all, scoped_api},
-    policy_source::{KubePolicySource, PolicySource},
+    policy_source::fetch_policies,
     sidecars::PodState,
     traffic::{MeshSurvey, OUT_OF_TIME, SurveyedPod, fold_edges, merge_edges},
 };
@@ -108,8 +108,7 @@ impl Observation {
         namespaces.extend(scope.map(str::to_owned));
         let mut fetches = Vec::new();
         for namespace in namespaces {
-            let source = KubePolicySource { client: client.clone(), index: Arc::default() };
-            fetches.push(async move { (source.fetch_policies(&namespace).await, namespace) });
+            fetches.push(async move { (fetch_policies(client, &namespace).await, namespace) });
         }
         let mut results = stream::iter(fetches).buffered(MAX_CONCURRENT_QUERIES);
         while let Some((policies, namespace)) = results.next().await {

@@ -4,13 +4,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crds::policy::CapturedName;
-use k8s_openapi::api::core::v1::{Namespace, Pod};
-use kube::{Api, Client, ResourceExt, api::ListParams};
+use k8s_openapi::api::core::v1::Namespace;
+use kube::{Api, Client};
 use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
-use operator_injection::inject::{
-    captured::{BypassedHostname, allows_net_admin, net_admin_denied_message},
-    mesh::PodMesh,
-};
+use operator_injection::inject::captured::{allows_net_admin, net_admin_denied_message};
 
 use crate::cluster::node_agent;
 
@@ -57,25 +54,4 @@ pub(crate) async fn fetch_captured_hosts(
         }
     }
     Ok(captures)
-}
-
-/// Lists the hostnames in a namespace whose traffic bypasses the sidecar despite a policy, each with one
-/// affected pod. Meshed pods are skipped, because the checks of the mesh list theirs.
-pub(crate) async fn fetch_bypassed_hostnames(
-    client: &Client,
-    namespace: &str,
-) -> Result<Vec<String>, kube::Error> {
-    let unfinished = ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed");
-    let pods = Api::<Pod>::namespaced(client.clone(), namespace).list_metadata(&unfinished).await?;
-    let mut examples: Vec<(String, String)> = Vec::new();
-    for pod in pods.items.iter().filter(|pod| PodMesh::from_annotations(pod.annotations()).capture.is_none())
-    {
-        for bypassed in BypassedHostname::from_annotations(pod.annotations()) {
-            let description = bypassed.describe();
-            if examples.iter().all(|(existing, _)| *existing != description) {
-                examples.push((description, pod.name_any()));
-            }
-        }
-    }
-    Ok(examples.into_iter().map(|(description, pod)| format!("in pod {pod}, {description}")).collect())
 }

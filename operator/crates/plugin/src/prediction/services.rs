@@ -30,6 +30,14 @@ use crate::{
 
 const PLACEHOLDER_CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
+/// Gives a manifest's Service a cluster IP if the API server will.
+pub(crate) fn with_cluster_ip(mut service: ServiceInfo) -> ServiceInfo {
+    if service.cluster_ips.is_empty() && !service.headless && service.external_name.is_none() {
+        service.cluster_ips.push(PLACEHOLDER_CLUSTER_IP.into());
+    }
+    service
+}
+
 /// Finds Services in the manifests first, then in the cluster. A Service in the manifests is assumed to be
 /// usable from every namespace.
 #[derive(Default)]
@@ -70,9 +78,7 @@ impl ServiceLookup {
     /// Gives the manifests' Services a cluster IP, as the API server will. `capture: Redirect` needs one.
     pub(crate) fn assume_applied(&mut self) {
         for service in self.manifests.values_mut() {
-            if service.cluster_ips.is_empty() && !service.headless && service.external_name.is_none() {
-                Arc::make_mut(service).cluster_ips.push(PLACEHOLDER_CLUSTER_IP.into());
-            }
+            *service = Arc::new(with_cluster_ip(ServiceInfo::clone(service)));
         }
     }
 

@@ -1,25 +1,12 @@
 //! The objects that a suggestion depends on, from manifests or from the cluster.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
-    sync::Arc,
-};
+use std::collections::BTreeSet;
 
 use crds::{names::annotations::EXPORT_TO, policy::SidecarPolicy};
 use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use kube::{Api, ResourceExt, api::ListParams};
-use operator_diagnosis::{
-    listing::visit_all,
-    policy_source::{KubePolicySource, PolicySource},
-};
-use operator_injection::{
-    index::NamespaceInfo,
-    inject::{
-        captured::allows_net_admin,
-        services::{ServiceInfo, ServiceInfoSource},
-    },
-};
+use operator_diagnosis::{listing::visit_all, policy_source::fetch_policies};
+use operator_injection::index::{Index, NamespaceInfo, ObjectKey, ServiceInfo};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -31,10 +18,8 @@ use crate::{
     },
     cluster::{connection::Connection, error::ClusterError, node_agent},
     manifests::values::{string_map, text},
+    prediction::services::with_cluster_ip,
 };
-
-/// Stands for the cluster IP that a Service gets when its manifest is applied.
-const UNASSIGNED_CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 #[derive(Default)]
 pub(super) struct Objects {
@@ -43,8 +28,8 @@ pub(super) struct Objects {
     pub(super) config_maps: ConfigMaps,
     pub(super) policies: Vec<SidecarPolicy>,
     pub(super) has_node_agent: bool,
-    services: BTreeMap<(String, String), Arc<ServiceInfo>>,
-    namespaces: BTreeMap<String, NamespaceInfo>,
+    /// The Services and namespaces.
+    pub(super) index: Index,
     /// The pods and templates that the Services may select.
     pub(super) servers: Vec<Workload>,
 }
@@ -71,7 +56,7 @@ impl Objects {
                     let mut info =
                         NamespaceInfo::from_export_annotation(text(&metadata["annotations"][EXPORT_TO]));
                     info.labels = string_map(&metadata["labels"]);
-                    objects.namespaces.insert(name, info);
+                    objects.index.namespaces.set(ObjectKey::new("", name), Some(info));
                 }
                 _ => {}
             }
@@ -115,45 +100,29 @@ impl Objects {
         for owner in owners {
             let metadata = Api::<Namespace>::all(client.clone()).get_metadata(owner).await;
             objects
+                .index
                 .namespaces
-                .extend(metadata.ok().and_then(NamespaceInfo::parse).map(|info| (owner.clone(), info)));
+                .set(ObjectKey::new("", owner), metadata.ok().and_then(NamespaceInfo::parse));
         }
-        let source = KubePolicySource { client: client.clone(), index: Arc::default() };
-        if let Ok(policies) = source.fetch_policies(namespace).await {
+        if let Ok(policies) = fetch_policies(client, namespace).await {
             objects.policies = policies.iter().map(|policy| SidecarPolicy::clone(policy)).collect();
         }
         objects.has_node_agent = node_agent::is_installed(client).await;
         Ok(objects)
     }
 
-    fn add_services(&mut self, namespace: &str, services: impl IntoIterator<Item = Service>) {
-        for service in services {
-            let key = (namespace.to_owned(), service.name_any());
-            let Some(mut info) = ServiceInfo::parse(service) else { continue };
-            if info.cluster_ips.is_empty() && !info.headless {
-                info.cluster_ips.push(UNASSIGNED_CLUSTER_IP.into());
-            }
-            self.services.insert(key, Arc::new(info));
+    /// Assumes that a namespace whose labels are unknown allows `NET_ADMIN`.
+    pub(super) fn assume_namespace(&self, name: &str) {
+        let key = ObjectKey::new("", name);
+        if self.index.namespaces.get(&key).is_none() {
+            self.index.namespaces.set(key, Some(NamespaceInfo::default()));
         }
     }
-}
 
-impl ServiceInfoSource for Objects {
-    /// Also finds a Service that is not exported, so that the suggestion can say how to export it.
-    fn find(&self, _: &str, namespace: &str, name: &str) -> Option<Arc<ServiceInfo>> {
-        self.services.get(&(namespace.to_owned(), name.to_owned())).cloned()
-    }
-
-    fn may_use(&self, client: &str, owner: &str) -> bool {
-        client == owner || self.namespaces.get(owner).is_some_and(|namespace| namespace.exports_to(client))
-    }
-
-    fn list_in_namespace(&self, namespace: &str) -> Vec<(String, Arc<ServiceInfo>)> {
-        let services = self.services.iter().filter(|((owner, _), _)| owner == namespace);
-        services.map(|((_, name), service)| (name.clone(), Arc::clone(service))).collect()
-    }
-
-    fn allows_net_admin(&self, namespace: &str) -> bool {
-        self.namespaces.get(namespace).is_none_or(|namespace| allows_net_admin(&namespace.labels))
+    fn add_services(&self, namespace: &str, services: impl IntoIterator<Item = Service>) {
+        for service in services {
+            let key = ObjectKey::new(namespace, service.name_any());
+            self.index.services.set(key, ServiceInfo::parse(service).map(with_cluster_ip));
+        }
     }
 }

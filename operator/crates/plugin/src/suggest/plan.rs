@@ -8,6 +8,7 @@ use crds::{
     policy::{CaptureMode, SidecarPolicy},
 };
 use kube::ResourceExt;
+use operator_injection::index::ObjectKey;
 use operator_injection::inject::{
     InjectDecision, InjectRequest, InjectSettings, PlatformInfo, inject,
     select::selector_matches,
@@ -15,11 +16,7 @@ use operator_injection::inject::{
 };
 use serde_json::{Value, json};
 
-use super::{
-    objects::Objects,
-    protocol::{self, Database},
-    workload::Workload,
-};
+use super::{objects::Objects, protocol, workload::Workload};
 use crate::{
     addresses::{
         Address, Addresses,
@@ -54,7 +51,8 @@ pub(super) struct Listener {
     pub(super) kind: ListenerKind,
     pub(super) reason: String,
     pub(super) is_s3: bool,
-    pub(super) database: Option<&'static Database>,
+    /// The type of a database's health check, and what it gains.
+    pub(super) health_check: Option<(&'static str, &'static str)>,
     pub(super) sources: BTreeSet<String>,
     pub(super) service: String,
     /// The Service's namespace, unless it is the workload's.
@@ -81,6 +79,7 @@ impl<'a> Suggestion<'a> {
         let mut names = objects.policies.iter().map(ResourceExt::name_any).collect();
         let mut suggestions = Vec::new();
         for workload in all.iter().filter(is_wanted) {
+            objects.assume_namespace(workload.namespace());
             let name = unique_name(&workload.name, &mut names);
             let mut suggestion = Self {
                 workload,
@@ -114,7 +113,7 @@ impl<'a> Suggestion<'a> {
             }
         }
         let is_useless =
-            |listener: &mut Listener| listener.kind == ListenerKind::Tcp && listener.database.is_none();
+            |listener: &mut Listener| listener.kind == ListenerKind::Tcp && listener.health_check.is_none();
         for Listener { service, port, sources, reason, is_s3, .. } in
             self.listeners.extract_if(.., is_useless)
         {
@@ -173,7 +172,7 @@ impl<'a> Suggestion<'a> {
                 kind,
                 reason: reason.clone(),
                 is_s3: false,
-                database: protocol::find_database(address, port),
+                health_check: protocol::choose_health_check(address, port),
                 sources: BTreeSet::new(),
                 service: name,
                 namespace,
@@ -200,14 +199,14 @@ impl<'a> Suggestion<'a> {
         let namespace = self.workload.namespace();
         let missing = || format!("a host that is not a Service {}", self.objects.location);
         let (owner, name) = address.service_name(namespace).ok_or_else(missing)?;
-        let service = self.objects.find(namespace, &owner, &name).ok_or_else(missing)?;
+        let service = self.objects.index.services.get(&ObjectKey::new(&owner, &name)).ok_or_else(missing)?;
         let obstacle = if owner == namespace && service.selects(&self.workload.labels) {
             "which selects these pods themselves".to_owned()
         } else if service.headless {
             "which is headless, so its clients choose the pods".to_owned()
         } else if service.selector.is_empty() || service.external_name.is_some() || service.has_other_proxy {
             "whose backends are not only pods that it selects".to_owned()
-        } else if !self.objects.may_use(namespace, &owner) {
+        } else if !self.objects.index.may_use(namespace, &owner) {
             format!("whose namespace {owner} must first list {namespace} in its annotation {EXPORT_TO}")
         } else {
             return Ok((owner, name, service));
@@ -235,7 +234,7 @@ impl<'a> Suggestion<'a> {
         }
         let mut obstacles = self.find_obstacles(CaptureMode::HostsFile)?;
         let can_redirect =
-            self.objects.has_node_agent || self.objects.allows_net_admin(self.workload.namespace());
+            self.objects.has_node_agent || self.objects.index.allows_net_admin(self.workload.namespace());
         let mut with_redirect = self.find_obstacles(CaptureMode::Redirect)?;
         for (index, listener) in self.listeners.iter().enumerate() {
             // The webhook falls back to the hosts file if it cannot redirect. The sidecar would then take this
@@ -296,7 +295,7 @@ impl<'a> Suggestion<'a> {
             claim_templates: &[],
             namespace_opted_in: false,
             uid: "",
-            services: *objects,
+            services: &objects.index,
         };
         let settings =
             InjectSettings { node_agent: objects.has_node_agent, ..InjectSettings::new("sidecar", "") };

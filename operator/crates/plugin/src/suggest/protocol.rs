@@ -17,47 +17,28 @@ const HTTP2_WORDS: [&str; 2] = ["h2c", "http2"];
 const HTTP_PORTS: [u16; 6] = [80, 8080, 50051, 4317, 4318, 9411];
 const TLS_PORTS: [u16; 4] = [443, 6443, 8443, 9443];
 
-/// A server that a TCP listener can check better than by connecting.
-pub(super) struct Database {
-    /// Its schemes and the names of its port, and its usual port.
-    names: [&'static str; 2],
-    port: u16,
-    pub(super) health: &'static str,
-    pub(super) gain: &'static str,
-}
-
-const DATABASES: [Database; 3] = [
-    Database {
-        names: ["postgres", "postgresql"],
-        port: 5432,
-        health: "postgres",
-        gain: "skips a server that accepts no sessions",
-    },
-    Database {
-        names: ["mysql", "mariadb"],
-        port: 3306,
-        health: "mysql",
-        gain: "skips a server that accepts no logins; create the user sidecar to keep its log quiet",
-    },
-    Database {
-        names: ["redis", "valkey"],
-        port: 6379,
-        health: "redis",
-        gain: "skips a server that is loading its data; add passwordSecret if it has a password",
-    },
-];
-
-pub(super) fn find_database(address: &Address, port: &ServicePortInfo) -> Option<&'static Database> {
+/// Returns the `health` of a server that a TCP listener can check in its own protocol, and what that gains.
+pub(super) fn choose_health_check(
+    address: &Address,
+    port: &ServicePortInfo,
+) -> Option<(&'static str, &'static str)> {
     let declared = [&port.name, &port.app_protocol].map(|name| name.trim_start_matches("tcp-"));
-    let is_match = |database: &&Database| match &address.scheme {
-        Some(scheme) => scheme.split([':', '+']).any(|word| database.names.contains(&word)),
-        None => port.number == database.port || declared.iter().any(|name| database.names.contains(name)),
+    let is = |names: [&str; 2], usual_port| match &address.scheme {
+        Some(scheme) => scheme.split([':', '+']).any(|word| names.contains(&word)),
+        None => port.number == usual_port || declared.iter().any(|name| names.contains(name)),
     };
-    // Only Redis needs TLS before it answers a check.
-    DATABASES
-        .iter()
-        .find(is_match)
-        .filter(|database| database.health != "redis" || address.tls_source.is_none())
+    if is(["postgres", "postgresql"], 5432) {
+        Some(("postgres", "skips a server that accepts no sessions"))
+    } else if is(["mysql", "mariadb"], 3306) {
+        Some((
+            "mysql",
+            "skips a server that accepts no logins; create the user sidecar to keep its log quiet",
+        ))
+    } else if is(["redis", "valkey"], 6379) && address.tls_source.is_none() {
+        Some(("redis", "skips a server that is loading its data; add passwordSecret if it has a password"))
+    } else {
+        None
+    }
 }
 
 /// Returns the kind of listener, and the reason for it. `probe` is the scheme by which the kubelet probes the port.

@@ -5,10 +5,7 @@ use std::io::{self, Write};
 use crds::{listener::ListenerKind, names::annotations::INJECT};
 use serde_json::Value;
 
-use super::{
-    plan::{Listener, Suggestion},
-    protocol::Database,
-};
+use super::plan::{Listener, Suggestion};
 use crate::manifests::yaml;
 
 const LIMITS: &str = "Only variables, command lines and ConfigMaps were read. Add the addresses in code and Secrets, and\n\
@@ -94,9 +91,9 @@ fn write_listener(listener: &Listener, out: &mut dyn Write) -> io::Result<()> {
         scalar(&listener.service),
         listener.port
     )?;
-    match listener.database.filter(|_| listener.kind == ListenerKind::Tcp) {
+    match listener.health_check.filter(|_| listener.kind == ListenerKind::Tcp) {
         // A pooled connection or a subscriber can be silent for hours.
-        Some(Database { health, gain, .. }) => {
+        Some((health, gain)) => {
             writeln!(out, "    health: {{{health}: {{}}}}  # {gain}\n    timeouts: {{idle: 0s}}")
         }
         None if listener.is_s3 => writeln!(

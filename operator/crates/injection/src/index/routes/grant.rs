@@ -1,12 +1,11 @@
 //! Gateway API ReferenceGrants, with which a namespace allows routes in other namespaces to use its Services.
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::collections::BTreeSet;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::{
-    Resource,
-    core::{DeserializeGuard, NamespaceResourceScope},
+use k8s_openapi::{
+    Metadata, NamespaceResourceScope, Resource, apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use kube::core::DeserializeGuard;
 use serde::{Deserialize, Serialize};
 
 use super::{RouteKind, object::GATEWAY_API_GROUP};
@@ -66,30 +65,22 @@ impl ReferenceGrantInfo {
 }
 
 impl Resource for GrantObject {
-    type DynamicType = ();
+    const API_VERSION: &str = "gateway.networking.k8s.io/v1beta1";
+    const GROUP: &str = GATEWAY_API_GROUP;
+    const KIND: &str = "ReferenceGrant";
+    const VERSION: &str = "v1beta1";
+    const URL_PATH_SEGMENT: &str = "referencegrants";
     type Scope = NamespaceResourceScope;
+}
 
-    fn kind((): &()) -> Cow<'_, str> {
-        "ReferenceGrant".into()
-    }
+impl Metadata for GrantObject {
+    type Ty = ObjectMeta;
 
-    fn group((): &()) -> Cow<'_, str> {
-        GATEWAY_API_GROUP.into()
-    }
-
-    fn version((): &()) -> Cow<'_, str> {
-        "v1beta1".into()
-    }
-
-    fn plural((): &()) -> Cow<'_, str> {
-        "referencegrants".into()
-    }
-
-    fn meta(&self) -> &ObjectMeta {
+    fn metadata(&self) -> &ObjectMeta {
         &self.metadata
     }
 
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
         &mut self.metadata
     }
 }

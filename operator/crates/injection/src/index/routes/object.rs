@@ -1,10 +1,9 @@
 //! HTTPRoute and GRPCRoute as returned by the API server. The spec and status are untyped, because other
 //! Gateway API releases may add fields.
 
-use std::borrow::Cow;
-
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::{Resource, core::NamespaceResourceScope};
+use k8s_openapi::{
+    Metadata, NamespaceResourceScope, Resource, apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -21,30 +20,22 @@ pub struct RouteObject<const GRPC: bool> {
 }
 
 impl<const GRPC: bool> Resource for RouteObject<GRPC> {
-    type DynamicType = ();
+    const API_VERSION: &str = "gateway.networking.k8s.io/v1";
+    const GROUP: &str = GATEWAY_API_GROUP;
+    const KIND: &str = if GRPC { "GRPCRoute" } else { "HTTPRoute" };
+    const VERSION: &str = "v1";
+    const URL_PATH_SEGMENT: &str = if GRPC { "grpcroutes" } else { "httproutes" };
     type Scope = NamespaceResourceScope;
+}
 
-    fn kind((): &()) -> Cow<'_, str> {
-        if GRPC { "GRPCRoute" } else { "HTTPRoute" }.into()
-    }
+impl<const GRPC: bool> Metadata for RouteObject<GRPC> {
+    type Ty = ObjectMeta;
 
-    fn group((): &()) -> Cow<'_, str> {
-        GATEWAY_API_GROUP.into()
-    }
-
-    fn version((): &()) -> Cow<'_, str> {
-        "v1".into()
-    }
-
-    fn plural((): &()) -> Cow<'_, str> {
-        if GRPC { "grpcroutes" } else { "httproutes" }.into()
-    }
-
-    fn meta(&self) -> &ObjectMeta {
+    fn metadata(&self) -> &ObjectMeta {
         &self.metadata
     }
 
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
         &mut self.metadata
     }
 }

@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use crds::{mesh::EdgeTransport, settings::MeshMode};
 use kube::{Api, Client, api::ListParams};
+use operator_diagnosis::policy_source::fetch_policies;
 use operator_diagnosis::traffic::{MeshEdge, MeshSurvey, Peer, SurveyedPod, fold_edges, merge_edges};
 
-use super::suggestion::fetch_policies;
 use crate::{
     cluster::pod_proxy::PodProxy,
     finding::{Finding, Severity},

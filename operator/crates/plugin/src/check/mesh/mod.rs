@@ -14,14 +14,11 @@ mod tests;
 
 use kube::Client;
 use operator_diagnosis::traffic::{MeshSurvey, SurveyedPod};
-pub(super) use pods::Manifests;
+pub(super) use pods::{Manifests, describe_bypasses};
 pub(super) use proposed::{check_proposed_policy, check_proposed_webhooks, survey_proposed};
 pub(super) use suggestion::suggest_network_policies;
 
-use self::{
-    api_server::ApiServerCalls,
-    pods::{CheckedPod, describe_bypasses},
-};
+use self::api_server::ApiServerCalls;
 use crate::finding::Finding;
 
 /// Checks the settings of each meshed namespace. The diagnosis covers what happens to their calls.
@@ -46,9 +43,7 @@ async fn check_namespace(
     namespace: &str,
     pods: &[&SurveyedPod],
 ) -> Vec<Finding> {
-    let checked: Vec<_> = pods.iter().map(|pod| CheckedPod::with_bypassed_names(pod)).collect();
-    let notes =
-        describe_bypasses(&Vec::from_iter(&checked)).into_iter().chain(calls::describe_sampling(pods));
+    let notes = describe_bypasses(pods.iter().copied()).into_iter().chain(calls::describe_sampling(pods));
     let mut findings: Vec<_> = notes.map(Finding::note).collect();
     // An ingress controller that Strict mode already rejects is among the calls.
     findings.extend(exposure::check_exposed_ports(survey, pods, &[]));

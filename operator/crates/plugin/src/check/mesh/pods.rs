@@ -1,17 +1,17 @@
-//! The metadata of the pods and pod templates that the mesh's checks look at.
+//! The pods and pod templates that the mesh's checks look at.
 
 use std::collections::BTreeMap;
 
-use crds::names::annotations;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Client, api::ListParams};
-use operator_diagnosis::traffic::SurveyedPod;
-use operator_injection::inject::{captured::BypassedHostname, mesh::PodMesh};
+use operator_diagnosis::{
+    listing::scoped_api,
+    traffic::{MeshSurvey, SurveyedPod},
+};
+use operator_injection::inject::captured::BypassedHostname;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::{
-    cluster::injected_pods::visit_unfinished_pods,
     manifests::{
         documents::{self, Document, all_objects},
         templates,
@@ -21,55 +21,16 @@ use crate::{
 
 pub(super) type Labels = BTreeMap<String, String>;
 
-/// A running pod, or a pod template in a manifest.
-#[derive(Debug, Clone, Default)]
-pub(super) struct CheckedPod {
-    pub(super) namespace: String,
-    pub(super) name: String,
-    pub(super) labels: Labels,
-    /// The policy that the pod was injected with.
-    pub(super) policy: Option<String>,
-    /// The ServiceAccount. It is unknown for a running pod without a sidecar.
-    pub(super) account: Option<String>,
-    pub(super) mesh: PodMesh,
-    pub(super) bypassed: Vec<BypassedHostname>,
-}
-
-impl CheckedPod {
-    /// Returns what [`describe_bypasses`] needs, without the fallback that the diagnosis reports.
-    pub(super) fn with_bypassed_names(pod: &SurveyedPod) -> Self {
-        let mesh = PodMesh { why: None, ..pod.mesh.clone() };
-        Self { name: pod.name.clone(), mesh, bypassed: pod.not_captured.clone(), ..Self::default() }
-    }
-
-    pub(super) fn from_metadata(metadata: ObjectMeta) -> Self {
-        let mut all = metadata.annotations.unwrap_or_default();
-        Self {
-            namespace: metadata.namespace.unwrap_or_default(),
-            name: metadata.name.unwrap_or_default(),
-            labels: metadata.labels.unwrap_or_default(),
-            bypassed: BypassedHostname::from_annotations(&all),
-            mesh: PodMesh::from_annotations(&all),
-            policy: all.remove(annotations::INJECTED_POLICY),
-            account: all.remove(annotations::SERVICE_ACCOUNT),
-        }
-    }
-}
-
 /// Lists the running pods, sorted by namespace and name.
 pub(super) async fn list_pods(
     client: &Client,
     namespace: Option<&str>,
-) -> Result<Vec<CheckedPod>, kube::Error> {
-    let mut pods = Vec::new();
-    visit_unfinished_pods(client, namespace, ListParams::default(), |metadata| {
-        if metadata.deletion_timestamp.is_none() {
-            pods.push(CheckedPod::from_metadata(metadata));
-        }
-    })
-    .await?;
-    pods.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
-    Ok(pods)
+) -> Result<Vec<SurveyedPod>, kube::Error> {
+    let mut survey = MeshSurvey::default();
+    survey.list_pods(&scoped_api(client, namespace), &ListParams::default()).await?;
+    survey.pods.retain(|pod| !pod.state.is_terminating);
+    survey.pods.sort_by(|a, b| (a.namespace(), &a.name).cmp(&(b.namespace(), &b.name)));
+    Ok(survey.pods)
 }
 
 /// The manifests that `check -f` was given.
@@ -101,18 +62,7 @@ impl<'a> Manifests<'a> {
         })
     }
 
-    pub(super) fn pods(self, namespace: &'a str) -> Vec<CheckedPod> {
-        let pods = self.templates(namespace).map(|(name, pod)| CheckedPod {
-            namespace: namespace.to_owned(),
-            name,
-            labels: serde_json::from_value(pod["metadata"]["labels"].clone()).unwrap_or_default(),
-            account: Some(pod["spec"]["serviceAccountName"].as_str().unwrap_or("default").to_owned()),
-            ..CheckedPod::default()
-        });
-        pods.collect()
-    }
-
-    /// Like [`Self::pods`], with the containers' ports and the annotations.
+    /// Returns the pods that the templates describe, each with its annotations.
     pub(super) fn surveyed_pods(self, namespace: &'a str) -> impl Iterator<Item = (SurveyedPod, Labels)> {
         self.templates(namespace).filter_map(move |(name, pod)| {
             let metadata = &pod["metadata"];
@@ -144,7 +94,7 @@ pub(super) fn group_by_problem<T: Ord>(
 }
 
 /// Names the first of `pods` and counts the others, as in "web-0 and 2 more".
-pub(super) fn name_pods(pods: &[&CheckedPod]) -> String {
+pub(super) fn name_pods(pods: &[&SurveyedPod]) -> String {
     match pods {
         [] => String::new(),
         [only] => only.name.clone(),
@@ -152,17 +102,15 @@ pub(super) fn name_pods(pods: &[&CheckedPod]) -> String {
     }
 }
 
-/// Describes each name that meshed pods cannot capture, and each fallback to the hosts file.
-pub(super) fn describe_bypasses(pods: &[&CheckedPod]) -> Vec<String> {
-    let mut pods_by_text: BTreeMap<String, Vec<&CheckedPod>> = BTreeMap::new();
-    for pod in pods.iter().filter(|pod| pod.mesh.capture.is_some()) {
-        let fallback =
-            pod.mesh.why.iter().map(|why| format!("the hosts file replaces capture: Redirect: {why}"));
+/// Describes each name that the pods cannot capture.
+pub(crate) fn describe_bypasses<'a>(pods: impl IntoIterator<Item = &'a SurveyedPod>) -> Vec<String> {
+    let mut pods_by_text: BTreeMap<String, Vec<&SurveyedPod>> = BTreeMap::new();
+    for pod in pods {
         let truncated = pod
             .mesh
             .truncated
             .then(|| "yet more Services are called directly: use capture: Redirect".to_owned());
-        for text in pod.bypassed.iter().map(BypassedHostname::describe).chain(fallback).chain(truncated) {
+        for text in pod.not_captured.iter().map(BypassedHostname::describe).chain(truncated) {
             pods_by_text.entry(text).or_default().push(pod);
         }
     }

@@ -30,7 +30,7 @@ use super::{
     coverage::check_coverage,
     exposure::check_exposed_ports,
     network_policy::check_network_policies,
-    pods::{CheckedPod, Labels, Manifests, list_pods, name_pods},
+    pods::{Labels, Manifests, list_pods, name_pods},
 };
 use crate::{
     check::references::find_exports,
@@ -65,8 +65,7 @@ pub(crate) async fn check_proposed_policy(
     if let Some(client) = client {
         problems.extend(check_proposed_accounts(policy, &mesh.access, namespace, manifests, client).await);
     }
-    let used_namespaces =
-        pods.iter().filter(|pod| uses_policy(pod, policy)).map(|pod| pod.namespace.as_str());
+    let used_namespaces = pods.iter().filter(|pod| uses_policy(pod, policy)).map(SurveyedPod::namespace);
     let namespaces: BTreeSet<&str> = used_namespaces.chain(scope).collect();
     let api_server = &ApiServerCalls::new(client, documents);
     let mut described = Vec::new();
@@ -81,7 +80,7 @@ pub(crate) async fn check_proposed_policy(
         let check =
             NamespaceCheck { policy, inputs, mesh, namespace, manifests, client, services, api_server };
         let (found, description) =
-            check.run(pods.iter().filter(|pod| pod.namespace == namespace).collect()).await;
+            check.run(pods.iter().filter(|pod| pod.namespace() == namespace).collect()).await;
         described.push(description);
         let prefix = if scope.is_some() { String::new() } else { format!("in namespace {namespace}, ") };
         problems.extend(found.into_iter().map(|finding| finding.prefixed(&prefix)));
@@ -108,8 +107,7 @@ pub(crate) async fn check_proposed_webhooks(
         let is_proposed = |pod: &SurveyedPod| {
             proposed.iter().any(|policy| {
                 let owner = policy.metadata.namespace.as_deref().unwrap_or(default_namespace);
-                (owner == namespace || is_cluster_scoped(policy))
-                    && is_part_of(policy, pod.policy_name.as_deref())
+                (owner == namespace || is_cluster_scoped(policy)) && uses_policy(pod, policy)
             })
         };
         let pods: Vec<_> =
@@ -141,22 +139,20 @@ pub(crate) async fn survey_proposed(
     survey
 }
 
-fn uses_policy(pod: &CheckedPod, policy: &SidecarPolicy) -> bool {
-    is_part_of(policy, pod.policy.as_deref())
-}
-
-/// Returns `true` if `used` names `policy`, or a combination that includes it.
-fn is_part_of(policy: &SidecarPolicy, used: Option<&str>) -> bool {
+/// Returns `true` if the pod has `policy`, or a combination that includes it.
+fn uses_policy(pod: &SurveyedPod, policy: &SidecarPolicy) -> bool {
     let name = policy.name_any();
-    used.is_some_and(|used| used == name || names::is_part_of_combined_policy(&name, used))
+    pod.policy_name
+        .as_ref()
+        .is_some_and(|used| *used == name || names::is_part_of_combined_policy(&name, used))
 }
 
 /// Reports the pods whose only mesh is in the cluster's version of `policy`, or may be.
-fn check_removal(policy: &SidecarPolicy, inputs: &PredictionInputs, pods: &[CheckedPod]) -> Option<Finding> {
+fn check_removal(policy: &SidecarPolicy, inputs: &PredictionInputs, pods: &[SurveyedPod]) -> Option<Finding> {
     let meshed = &mut Vec::new();
     let mut was_strict = false;
     for pod in pods.iter().filter(|pod| uses_policy(pod, policy) && pod.mesh.capture.is_some()) {
-        let stored = inputs.change.before.effective(&pod.namespace, inputs.namespaces.get(&pod.namespace));
+        let stored = inputs.change.before.effective(pod.namespace(), inputs.namespaces.get(pod.namespace()));
         let used = stored.iter().filter(|stored| uses_policy(pod, stored));
         let meshes: Vec<_> = used.filter_map(|used| Some((used, used.spec.mesh.as_ref()?))).collect();
         match meshes[..] {
@@ -204,7 +200,7 @@ struct NamespaceCheck<'a> {
 impl NamespaceCheck<'_> {
     /// Runs all checks, and describes the namespace for the checks that span several. `pods` are all of its
     /// running pods.
-    async fn run(&self, pods: Vec<&CheckedPod>) -> (Vec<Finding>, MeshNamespace) {
+    async fn run(&self, pods: Vec<&SurveyedPod>) -> (Vec<Finding>, MeshNamespace) {
         let mut problems = self.check_namespaces().await;
         problems.extend(self.check_excluded_services());
         if self.mesh.access.mode() == MeshMode::Strict {
@@ -256,9 +252,9 @@ impl NamespaceCheck<'_> {
     }
 
     /// Reports the running pods that Strict mode would cut off, because they are not meshed.
-    fn check_unmeshed_pods(&self, pods: &[&CheckedPod]) -> Vec<Finding> {
+    fn check_unmeshed_pods(&self, pods: &[&SurveyedPod]) -> Vec<Finding> {
         let unmeshed = || pods.iter().copied().filter(|pod| pod.mesh.capture.is_none());
-        let own: Vec<&CheckedPod> = unmeshed().filter(|pod| uses_policy(pod, self.policy)).collect();
+        let own: Vec<&SurveyedPod> = unmeshed().filter(|pod| uses_policy(pod, self.policy)).collect();
         let mut problems = Vec::new();
         if !own.is_empty() {
             let text = format!(
@@ -270,7 +266,7 @@ impl NamespaceCheck<'_> {
         }
         let members = select_services(self.mesh, self.namespace, &self.services);
         for member in members.iter().filter(|member| member.namespace == self.namespace) {
-            let servers: Vec<&CheckedPod> =
+            let servers: Vec<&SurveyedPod> =
                 unmeshed().filter(|pod| member.service.selects(&pod.labels)).collect();
             if !servers.is_empty() {
                 let text = format!(
@@ -333,7 +329,7 @@ impl NamespaceCheck<'_> {
 
     fn own_pods<'s>(&self, survey: &'s MeshSurvey) -> Vec<&'s SurveyedPod> {
         let meshed = survey.pods.iter().filter(|pod| pod.mesh.capture.is_some());
-        meshed.filter(|pod| is_part_of(self.policy, pod.policy_name.as_deref())).collect()
+        meshed.filter(|pod| uses_policy(pod, self.policy)).collect()
     }
 }
 

@@ -5,7 +5,6 @@
 use std::{
     collections::BTreeSet,
     io::{self, Write},
-    sync::Arc,
 };
 
 use crds::{
@@ -14,12 +13,12 @@ use crds::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kube::{Client, ResourceExt};
-use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
-use operator_injection::{index::PolicyList, inject::select::selector_matches};
+use operator_diagnosis::{policy_source::fetch_policies, traffic::SurveyedPod};
+use operator_injection::inject::select::selector_matches;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::pods::{CheckedPod, Labels, Manifests, describe_bypasses, list_pods};
+use super::pods::{Labels, Manifests, describe_bypasses, list_pods};
 use crate::{
     cluster::error::ClusterError,
     manifests::policies::LoadedPolicyFiles,
@@ -71,11 +70,6 @@ impl Printable for NetworkPolicySuggestion {
     }
 }
 
-pub(super) async fn fetch_policies(client: &Client, namespace: &str) -> Result<PolicyList, kube::Error> {
-    let source = KubePolicySource { client: client.clone(), index: Arc::default() };
-    source.fetch_policies(namespace).await.map_err(|error| error.source)
-}
-
 /// Suggests NetworkPolicies for the policies in `files` or, if there are none, for those in the cluster.
 /// Returns `None` if no policy for `namespace` has a mesh.
 pub(crate) async fn suggest_network_policies(
@@ -84,7 +78,8 @@ pub(crate) async fn suggest_network_policies(
     files: &LoadedPolicyFiles,
 ) -> Result<Option<NetworkPolicySuggestion>, ClusterError> {
     let mut policies = files.policies.clone();
-    let mut pods = Manifests { documents: &files.documents, default_namespace: namespace }.pods(namespace);
+    let manifests = Manifests { documents: &files.documents, default_namespace: namespace };
+    let mut pods: Vec<_> = manifests.surveyed_pods(namespace).map(|(pod, _)| pod).collect();
     if let Some(client) = client {
         let failed =
             |kind: &str, error| ClusterError::api(format!("list {kind} in namespace {namespace}"), error);
@@ -94,7 +89,7 @@ pub(crate) async fn suggest_network_policies(
             policies.extend(stored.iter().map(|policy| SidecarPolicy::clone(policy)));
         }
         let running = list_pods(client, Some(namespace)).await.map_err(|error| failed("pods", error))?;
-        pods.extend(running.into_iter().filter(|pod| pod.policy.is_some()));
+        pods.extend(running.into_iter().filter(|pod| pod.policy_name.is_some()));
     }
     policies.retain(|policy| policy.namespace().is_none_or(|owner| owner == namespace));
     let suggestion = NetworkPolicySuggestion::new(namespace, &policies, &pods);
@@ -102,8 +97,12 @@ pub(crate) async fn suggest_network_policies(
 }
 
 impl NetworkPolicySuggestion {
-    pub(super) fn new(namespace: &str, policies: &[SidecarPolicy], pods: &[CheckedPod]) -> Self {
-        let warnings = describe_bypasses(&pods.iter().collect::<Vec<_>>());
+    pub(super) fn new(namespace: &str, policies: &[SidecarPolicy], pods: &[SurveyedPod]) -> Self {
+        let meshed = pods.iter().filter(|pod| pod.mesh.capture.is_some());
+        let mut warnings = describe_bypasses(meshed.clone());
+        let fallbacks: BTreeSet<_> = meshed.filter_map(|pod| pod.mesh.why.as_ref()).collect();
+        warnings
+            .extend(fallbacks.iter().map(|why| format!("the hosts file replaces capture: Redirect: {why}")));
         let mut suggestion = Self { api_version: "v1", kind: "List", items: Vec::new(), warnings };
         for policy in policies {
             if let Some(mesh) = &policy.spec.mesh {
@@ -119,10 +118,10 @@ impl NetworkPolicySuggestion {
         policy: &SidecarPolicy,
         mesh: &MeshSpec,
         policies: &[SidecarPolicy],
-        pods: &[CheckedPod],
+        pods: &[SurveyedPod],
     ) {
         let own_name = policy.name_any();
-        let combinations = pods.iter().filter_map(|pod| pod.policy.as_deref());
+        let combinations = pods.iter().filter_map(|pod| pod.policy_name.as_deref());
         let combinations = combinations.filter(|name| names::is_part_of_combined_policy(&own_name, name));
         let partners: BTreeSet<&str> = combinations.flat_map(names::split_combined_policy_name).collect();
         let others = policies.iter().filter(|other| partners.contains(other.name_any().as_str()));
@@ -155,7 +154,7 @@ impl NetworkPolicySuggestion {
                 continue;
             }
             let (own, others): (Vec<_>, Vec<_>) =
-                selected.clone().partition(|pod| pod.account.as_ref() == Some(account));
+                selected.clone().partition(|pod| pod.account_name() == account);
             let Some(labels) = distinguishing_labels(&own, &others) else {
                 self.warnings.push(format!(
                     "open ports {extra:?} of ServiceAccount {account}, because no labels identify its pods: add a rule"
@@ -213,13 +212,13 @@ fn injected_pod_selector(policy: &SidecarPolicy, partners: &BTreeSet<&str>) -> L
 }
 
 /// Returns the stable labels that all of `own` share, unless there are none or they also select one of `others`.
-fn distinguishing_labels(own: &[&CheckedPod], others: &[&CheckedPod]) -> Option<Labels> {
+fn distinguishing_labels(own: &[&SurveyedPod], others: &[&SurveyedPod]) -> Option<Labels> {
     let mut common = own.first()?.labels.clone();
     common.retain(|key, value| {
         !UNSTABLE_LABELS.contains(&key.as_str()) && own.iter().all(|pod| pod.labels.get(key) == Some(value))
     });
     let is_selected =
-        |pod: &&CheckedPod| common.iter().all(|(key, value)| pod.labels.get(key) == Some(value));
+        |pod: &&SurveyedPod| common.iter().all(|(key, value)| pod.labels.get(key) == Some(value));
     (!common.is_empty() && !others.iter().any(is_selected)).then_some(common)
 }
 

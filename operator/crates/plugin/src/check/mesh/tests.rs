@@ -4,14 +4,14 @@ use crds::policy::SidecarPolicy;
 use hyper::{Request, Response, StatusCode};
 use kube::{Client, client::Body};
 use operator_diagnosis::traffic::{
-    MeshSurvey,
+    MeshSurvey, SurveyedPod,
     testing::{self, anonymous, inbound, outbound},
 };
 use serde_json::{Value, json};
 
 use super::{
     api_server::ApiServerCalls, calls, coverage::check_coverage, exposure::check_exposed_ports,
-    network_policy::check_network_policies, pods::CheckedPod, suggestion::NetworkPolicySuggestion,
+    network_policy::check_network_policies, suggestion::NetworkPolicySuggestion,
 };
 use crate::finding::Finding;
 
@@ -34,11 +34,12 @@ fn assert_findings(findings: &[Finding], expected: &[&str]) {
     assert!(is_expected && findings.len() == expected.len(), "{findings:#?} is not {expected:#?}");
 }
 
-fn pod(app: &str, account: &str) -> CheckedPod {
+fn pod(app: &str, account: &str) -> SurveyedPod {
     let labels = json!({"app": app, "pod-template-hash": account});
-    let annotations = json!({"sidecar.io/service-account": account});
-    let metadata = json!({"name": app, "labels": labels, "annotations": annotations});
-    CheckedPod::from_metadata(serde_json::from_value(metadata).unwrap())
+    let spec = json!({"serviceAccountName": account, "containers": []});
+    SurveyedPod::new(
+        serde_json::from_value(json!({"metadata": {"name": app, "labels": labels}, "spec": spec})).unwrap(),
+    )
 }
 
 #[tokio::test]
