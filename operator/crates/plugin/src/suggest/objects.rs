@@ -1,37 +1,25 @@
 //! The objects that a suggestion depends on, from manifests or from the cluster.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
-    sync::Arc,
-};
+use std::collections::BTreeSet;
 
-use crds::{
-    names::{annotations::EXPORT_TO, is_valid_object_name},
-    policy::SidecarPolicy,
-};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
+use crds::{names::annotations::EXPORT_TO, policy::SidecarPolicy};
+use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use kube::{Api, ResourceExt, api::ListParams};
-use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
-use operator_injection::{
-    index::NamespaceInfo,
-    inject::{
-        captured::allows_net_admin,
-        services::{ServiceInfo, ServiceInfoSource},
-    },
-};
+use operator_diagnosis::{listing::visit_all, policy_source::fetch_policies};
+use operator_injection::index::{Index, NamespaceInfo, ObjectKey, ServiceInfo};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{
-    addresses::Addresses,
-    environment::{ConfigMaps, Environment},
-    workload::{Workload, string_map, text},
+use super::workload::Workload;
+use crate::{
+    addresses::{
+        Addresses,
+        environment::{ConfigMaps, Environment, fetch_config_maps, find_config_maps},
+    },
+    cluster::{connection::Connection, error::ClusterError, node_agent},
+    manifests::values::{string_map, text},
+    prediction::services::with_cluster_ip,
 };
-use crate::cluster::{connection::Connection, error::ClusterError, node_agent};
-
-/// Stands for the cluster IP that a Service gets when its manifest is applied.
-const UNASSIGNED_CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 #[derive(Default)]
 pub(super) struct Objects {
@@ -40,18 +28,23 @@ pub(super) struct Objects {
     pub(super) config_maps: ConfigMaps,
     pub(super) policies: Vec<SidecarPolicy>,
     pub(super) has_node_agent: bool,
-    services: BTreeMap<(String, String), Arc<ServiceInfo>>,
-    namespaces: BTreeMap<String, NamespaceInfo>,
+    /// The Services and namespaces.
+    pub(super) index: Index,
+    /// The pods and templates that the Services may select.
+    pub(super) servers: Vec<Workload>,
 }
 
 impl Objects {
-    pub(super) fn from_manifests<'a>(
-        manifests: impl Iterator<Item = &'a Value>,
+    pub(super) fn from_manifests(
+        manifests: &[&Value],
         policies: &[SidecarPolicy],
         default_namespace: Option<&str>,
     ) -> Self {
         let mut objects = Self { location: "in these files", policies: policies.to_vec(), ..Self::default() };
-        for object in manifests {
+        objects.config_maps =
+            find_config_maps(manifests.iter().copied(), default_namespace.unwrap_or("default"));
+        for &object in manifests {
+            objects.servers.extend(Workload::find_all(object, default_namespace));
             let metadata = &object["metadata"];
             let namespace = metadata["namespace"].as_str().or(default_namespace).unwrap_or("default");
             let name = text(&metadata["name"]).to_owned();
@@ -59,14 +52,11 @@ impl Objects {
                 "Service" if object["apiVersion"] == "v1" => {
                     objects.add_services(namespace, Service::deserialize(object));
                 }
-                "ConfigMap" => {
-                    objects.config_maps.insert((namespace.to_owned(), name), string_map(&object["data"]));
-                }
                 "Namespace" => {
                     let mut info =
                         NamespaceInfo::from_export_annotation(text(&metadata["annotations"][EXPORT_TO]));
                     info.labels = string_map(&metadata["labels"]);
-                    objects.namespaces.insert(name, info);
+                    objects.index.namespaces.set(ObjectKey::new("", name), Some(info));
                 }
                 _ => {}
             }
@@ -86,15 +76,18 @@ impl Objects {
         let list_error =
             |error| ClusterError::api(format!("list the Services of namespace {namespace}"), error);
         objects.add_services(namespace, services.map_err(list_error)?);
+        let pods = Api::<Pod>::namespaced(client.clone(), namespace);
+        // Without the pods, a port's probe is only no evidence.
+        _ = visit_all(&pods, ListParams::default(), |pod| {
+            objects.servers.extend(Workload::find_all(&json!(pod), None))
+        })
+        .await;
         let mut foreign_services = BTreeSet::new();
         for workload in workloads {
-            for name in Environment::new(workload, &objects.config_maps).missing_config_maps {
-                if let Ok(found) = Api::<ConfigMap>::namespaced(client.clone(), namespace).get(&name).await {
-                    objects.config_maps.insert((namespace.clone(), name), found.data.unwrap_or_default());
-                }
-            }
-            let addresses = Addresses::find(&Environment::new(workload, &objects.config_maps)).remote;
-            let named = addresses.iter().filter_map(|address| parse_service_name(&address.host, namespace));
+            fetch_config_maps(client, &workload.pod, namespace, &mut objects.config_maps).await;
+            let addresses =
+                Addresses::find(&Environment::new(&workload.pod, namespace, &objects.config_maps)).remote;
+            let named = addresses.iter().filter_map(|address| address.service_name(namespace));
             foreign_services.extend(named.filter(|(owner, _)| owner != namespace));
         }
         let mut owners = BTreeSet::from([namespace]);
@@ -107,56 +100,29 @@ impl Objects {
         for owner in owners {
             let metadata = Api::<Namespace>::all(client.clone()).get_metadata(owner).await;
             objects
+                .index
                 .namespaces
-                .extend(metadata.ok().and_then(NamespaceInfo::parse).map(|info| (owner.clone(), info)));
+                .set(ObjectKey::new("", owner), metadata.ok().and_then(NamespaceInfo::parse));
         }
-        let source = KubePolicySource { client: client.clone(), index: Arc::default() };
-        if let Ok(policies) = source.fetch_policies(namespace).await {
+        if let Ok(policies) = fetch_policies(client, namespace).await {
             objects.policies = policies.iter().map(|policy| SidecarPolicy::clone(policy)).collect();
         }
         objects.has_node_agent = node_agent::is_installed(client).await;
         Ok(objects)
     }
 
-    fn add_services(&mut self, namespace: &str, services: impl IntoIterator<Item = Service>) {
-        for service in services {
-            let key = (namespace.to_owned(), service.name_any());
-            let Some(mut info) = ServiceInfo::parse(service) else { continue };
-            if info.cluster_ips.is_empty() && !info.headless {
-                info.cluster_ips.push(UNASSIGNED_CLUSTER_IP.into());
-            }
-            self.services.insert(key, Arc::new(info));
+    /// Assumes that a namespace whose labels are unknown allows `NET_ADMIN`.
+    pub(super) fn assume_namespace(&self, name: &str) {
+        let key = ObjectKey::new("", name);
+        if self.index.namespaces.get(&key).is_none() {
+            self.index.namespaces.set(key, Some(NamespaceInfo::default()));
         }
     }
-}
 
-impl ServiceInfoSource for Objects {
-    /// Also finds a Service that is not exported, so that the suggestion can say how to export it.
-    fn find(&self, _: &str, namespace: &str, name: &str) -> Option<Arc<ServiceInfo>> {
-        self.services.get(&(namespace.to_owned(), name.to_owned())).cloned()
+    fn add_services(&self, namespace: &str, services: impl IntoIterator<Item = Service>) {
+        for service in services {
+            let key = ObjectKey::new(namespace, service.name_any());
+            self.index.services.set(key, ServiceInfo::parse(service).map(with_cluster_ip));
+        }
     }
-
-    fn may_use(&self, client: &str, owner: &str) -> bool {
-        client == owner || self.namespaces.get(owner).is_some_and(|namespace| namespace.exports_to(client))
-    }
-
-    fn list_in_namespace(&self, namespace: &str) -> Vec<(String, Arc<ServiceInfo>)> {
-        let services = self.services.iter().filter(|((owner, _), _)| owner == namespace);
-        services.map(|((_, name), service)| (name.clone(), Arc::clone(service))).collect()
-    }
-
-    fn allows_net_admin(&self, namespace: &str) -> bool {
-        self.namespaces.get(namespace).is_none_or(|namespace| allows_net_admin(&namespace.labels))
-    }
-}
-
-/// Returns the namespace and name of the Service that `host` would refer to in a pod of `namespace`.
-pub(super) fn parse_service_name(host: &str, namespace: &str) -> Option<(String, String)> {
-    let labels: Vec<&str> = host.split('.').collect();
-    let (owner, name) = match labels[..] {
-        [name] => (namespace, name),
-        [name, owner] | [name, owner, "svc", ..] => (owner, name),
-        _ => return None,
-    };
-    (is_valid_object_name(owner) && is_valid_object_name(name)).then(|| (owner.to_owned(), name.to_owned()))
 }

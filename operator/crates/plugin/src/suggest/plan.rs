@@ -8,6 +8,7 @@ use crds::{
     policy::{CaptureMode, SidecarPolicy},
 };
 use kube::ResourceExt;
+use operator_injection::index::ObjectKey;
 use operator_injection::inject::{
     InjectDecision, InjectRequest, InjectSettings, PlatformInfo, inject,
     select::selector_matches,
@@ -15,17 +16,19 @@ use operator_injection::inject::{
 };
 use serde_json::{Value, json};
 
-use super::{
-    addresses::{Address, Addresses},
-    environment::{Environment, UNKNOWN},
-    objects::{Objects, parse_service_name},
-    protocol,
-    workload::{StringMap, Workload, string_map},
+use super::{objects::Objects, protocol, workload::Workload};
+use crate::{
+    addresses::{
+        Address, Addresses,
+        environment::{Environment, UNKNOWN},
+    },
+    cluster::targets::Target,
+    manifests::values::{StringMap, string_map},
 };
-use crate::cluster::targets::Target;
 
 /// The label to add to pods that their own labels do not tell from other pods.
 const SELECTOR_LABEL: &str = "sidecar-policy";
+const S3_HINT: &str = " To cache S3 that no listener serves, add `s3`: see docs/guides/aws-s3.md.";
 /// The schema's limit for each kind of listener.
 const MAX_LISTENERS: usize = 16;
 /// Leaves room for a number in a name of 63 characters.
@@ -47,6 +50,9 @@ pub(super) struct Listener {
     pub(super) name: String,
     pub(super) kind: ListenerKind,
     pub(super) reason: String,
+    pub(super) is_s3: bool,
+    /// The type of a database's health check, and what it gains.
+    pub(super) health_check: Option<(&'static str, &'static str)>,
     pub(super) sources: BTreeSet<String>,
     pub(super) service: String,
     /// The Service's namespace, unless it is the workload's.
@@ -73,6 +79,7 @@ impl<'a> Suggestion<'a> {
         let mut names = objects.policies.iter().map(ResourceExt::name_any).collect();
         let mut suggestions = Vec::new();
         for workload in all.iter().filter(is_wanted) {
+            objects.assume_namespace(workload.namespace());
             let name = unique_name(&workload.name, &mut names);
             let mut suggestion = Self {
                 workload,
@@ -96,28 +103,61 @@ impl<'a> Suggestion<'a> {
     }
 
     fn add_listeners(&mut self) {
-        let environment = Environment::new(self.workload, &self.objects.config_maps);
+        let environment =
+            Environment::new(&self.workload.pod, self.workload.namespace(), &self.objects.config_maps);
         let addresses = Addresses::find(&environment);
         for address in &addresses.remote {
             if let Err(reason) = self.add_listener(address, &addresses) {
-                self.notes.insert(format!("Left alone: {} names {reason}.", address.source));
+                let hint = if address.is_s3 { S3_HINT } else { "" };
+                self.notes.insert(format!("Left alone: {} names {reason}.{hint}", address.source));
             }
         }
-        for name in environment.missing_config_maps {
-            self.notes.insert(format!("Not seen: there is no ConfigMap {name} {}.", self.objects.location));
+        let is_useless =
+            |listener: &mut Listener| listener.kind == ListenerKind::Tcp && listener.health_check.is_none();
+        for Listener { service, port, sources, reason, is_s3, .. } in
+            self.listeners.extract_if(.., is_useless)
+        {
+            let sources = Vec::from_iter(sources).join(", ");
+            let hint = if is_s3 { S3_HINT } else { "" };
+            self.notes.insert(format!(
+                "Left alone: Service {service}:{port}, from {sources}; {reason}, and a tcp listener would do only what \
+                 the Service does.{hint}"
+            ));
         }
-        if !environment.secret_variables.is_empty() {
-            let variables = Vec::from_iter(environment.secret_variables).join(", ");
-            self.notes.insert(format!("Not seen, because Secrets are never read: {variables}."));
+        let location = self.objects.location;
+        self.notes.extend(
+            addresses
+                .unparsed
+                .iter()
+                .map(|source| format!("Left alone: {source} has an address in an unknown form.")),
+        );
+        self.notes
+            .extend(environment.oversized_files.iter().map(|file| format!("Not seen: {file} is too large.")));
+        self.notes.extend(
+            environment
+                .missing_config_maps
+                .iter()
+                .map(|name| format!("Not seen: there is no ConfigMap {name} {location}.")),
+        );
+        if !environment.secrets.is_empty() {
+            let secrets = Vec::from_iter(environment.secrets).join(", ");
+            self.notes.insert(format!("Not seen, because Secrets are never read: {secrets}."));
         }
     }
 
     /// Adds or updates the listener for an address. An error describes what the address names instead.
     fn add_listener(&mut self, address: &Address, addresses: &Addresses) -> Result<(), String> {
-        let (owner, name, service) = self.find_service(&address.host)?;
-        let port = protocol::find_port(address, &service)
+        let (owner, name, service) = self.find_service(address)?;
+        let port = address
+            .find_port(&service)
             .ok_or_else(|| format!("Service {name}, but none of its TCP ports"))?;
-        let (kind, reason) = protocol::choose_listener(address, port);
+        let mut servers = self
+            .objects
+            .servers
+            .iter()
+            .filter(|server| server.namespace() == owner && service.selects(&server.labels));
+        let (kind, reason) =
+            protocol::choose_listener(address, port, servers.find_map(|server| server.probe_scheme(port)));
         let namespace = (owner != self.workload.namespace()).then_some(owner);
         let is_same = |listener: &Listener| {
             (&listener.service, &listener.namespace, listener.port) == (&name, &namespace, port.number)
@@ -131,6 +171,8 @@ impl<'a> Suggestion<'a> {
                 name: unique_name(&name, &mut names),
                 kind,
                 reason: reason.clone(),
+                is_s3: false,
+                health_check: protocol::choose_health_check(address, port),
                 sources: BTreeSet::new(),
                 service: name,
                 namespace,
@@ -143,27 +185,28 @@ impl<'a> Suggestion<'a> {
         if kind == ListenerKind::Tcp {
             (listener.kind, listener.reason) = (kind, reason);
         }
+        listener.is_s3 |= address.is_s3;
         listener.is_absolute |= address.host.ends_with('.');
         listener.sources.insert(address.source.clone());
         Ok(())
     }
 
-    /// Returns the namespace, name and data of the Service at `host`, if capturing it is safe and useful.
-    fn find_service(&self, host: &str) -> Result<(String, String, Arc<ServiceInfo>), String> {
-        if host.contains(UNKNOWN) {
+    /// Returns the namespace, name and data of the Service at an address, if capturing it is safe and useful.
+    fn find_service(&self, address: &Address) -> Result<(String, String, Arc<ServiceInfo>), String> {
+        if address.host.contains(UNKNOWN) {
             return Err("a host that depends on a variable whose value is unknown".to_owned());
         }
         let namespace = self.workload.namespace();
         let missing = || format!("a host that is not a Service {}", self.objects.location);
-        let (owner, name) = parse_service_name(host, namespace).ok_or_else(missing)?;
-        let service = self.objects.find(namespace, &owner, &name).ok_or_else(missing)?;
+        let (owner, name) = address.service_name(namespace).ok_or_else(missing)?;
+        let service = self.objects.index.services.get(&ObjectKey::new(&owner, &name)).ok_or_else(missing)?;
         let obstacle = if owner == namespace && service.selects(&self.workload.labels) {
             "which selects these pods themselves".to_owned()
         } else if service.headless {
             "which is headless, so its clients choose the pods".to_owned()
         } else if service.selector.is_empty() || service.external_name.is_some() || service.has_other_proxy {
             "whose backends are not only pods that it selects".to_owned()
-        } else if !self.objects.may_use(namespace, &owner) {
+        } else if !self.objects.index.may_use(namespace, &owner) {
             format!("whose namespace {owner} must first list {namespace} in its annotation {EXPORT_TO}")
         } else {
             return Ok((owner, name, service));
@@ -191,7 +234,7 @@ impl<'a> Suggestion<'a> {
         }
         let mut obstacles = self.find_obstacles(CaptureMode::HostsFile)?;
         let can_redirect =
-            self.objects.has_node_agent || self.objects.allows_net_admin(self.workload.namespace());
+            self.objects.has_node_agent || self.objects.index.allows_net_admin(self.workload.namespace());
         let mut with_redirect = self.find_obstacles(CaptureMode::Redirect)?;
         for (index, listener) in self.listeners.iter().enumerate() {
             // The webhook falls back to the hosts file if it cannot redirect. The sidecar would then take this
@@ -252,7 +295,7 @@ impl<'a> Suggestion<'a> {
             claim_templates: &[],
             namespace_opted_in: false,
             uid: "",
-            services: *objects,
+            services: &objects.index,
         };
         let settings =
             InjectSettings { node_agent: objects.has_node_agent, ..InjectSettings::new("sidecar", "") };

@@ -1,17 +1,17 @@
 //! A pod template, and what identifies its pods.
 
-use std::collections::BTreeMap;
-
-use operator_injection::inject::uninject::without_sidecar;
+use operator_injection::inject::{services::ServicePortInfo, uninject::without_sidecar};
 use serde_json::Value;
 
-use crate::manifests::{documents::display_name, templates};
+use crate::manifests::{
+    documents::display_name,
+    templates,
+    values::{StringMap, items, string_map, text},
+};
 
 /// The end of the label keys whose values change with a release, or differ between a workload's pods.
 const VOLATILE_LABELS: [&str; 8] =
     ["-hash", "-uid", "-index", "-generation", "job-name", "pod-name", "chart", "version"];
-
-pub(super) type StringMap = BTreeMap<String, String>;
 
 pub(super) struct Workload {
     pub(super) title: String,
@@ -59,21 +59,26 @@ impl Workload {
         templates::find_pods(object).iter().filter_map(to_workload).collect()
     }
 
+    /// Returns the scheme of an HTTP probe of the container port behind a Service's `port`.
+    pub(super) fn probe_scheme(&self, port: &ServicePortInfo) -> Option<&str> {
+        templates::containers(&self.pod).find_map(|container| {
+            let number = |port: &Value| match items(&container["ports"]).find(|named| named["name"] == *port)
+            {
+                Some(named) => named["containerPort"].as_u64(),
+                None => port.as_u64(),
+            };
+            let target = port
+                .target_port
+                .map(u64::from)
+                .or_else(|| number(&port.target_port_name.as_deref()?.into()))?;
+            let probes = ["readinessProbe", "livenessProbe", "startupProbe"]
+                .map(|kind| container[kind].get("httpGet"));
+            let probe = probes.into_iter().flatten().find(|probe| number(&probe["port"]) == Some(target))?;
+            Some(probe["scheme"].as_str().unwrap_or("HTTP"))
+        })
+    }
+
     pub(super) fn namespace(&self) -> &str {
         self.declared_namespace.as_deref().unwrap_or("default")
     }
-}
-
-/// Returns the entries of an object that are strings.
-pub(super) fn string_map(object: &Value) -> StringMap {
-    let entries = object.as_object().into_iter().flatten();
-    entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
-}
-
-pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
