@@ -40,6 +40,8 @@ kind: SidecarPolicy
 metadata:
   name: all-in-one
 spec:
+  # Only these pods get the policy, and share the store's keys.
+  podSelector: {matchLabels: {app.kubernetes.io/part-of: all-in-one}}
   http:
   # Balances each request to http://backend/.
   - name: backend
@@ -109,7 +111,7 @@ spec:
     matchLabels: {app: backend}
   template:
     metadata:
-      labels: {app: backend}
+      labels: {app: backend, app.kubernetes.io/part-of: all-in-one}
       annotations: {sidecar.io/inject: "true"}
     spec:
       containers:
@@ -133,7 +135,7 @@ spec:
     matchLabels: {app: minio}
   template:
     metadata:
-      labels: {app: minio}
+      labels: {app: minio, app.kubernetes.io/part-of: all-in-one}
       annotations: {sidecar.io/inject: "true"}
     spec:
       containers:
@@ -169,7 +171,7 @@ spec:
     matchLabels: {app: db}
   template:
     metadata:
-      labels: {app: db}
+      labels: {app: db, app.kubernetes.io/part-of: all-in-one}
       annotations: {sidecar.io/inject: "true"}
     spec:
       containers:
@@ -192,7 +194,7 @@ spec:
     matchLabels: {app: db-standby}
   template:
     metadata:
-      labels: {app: db-standby}
+      labels: {app: db-standby, app.kubernetes.io/part-of: all-in-one}
       annotations: {sidecar.io/inject: "true"}
     spec:
       containers:

@@ -9,10 +9,12 @@ pub(crate) const GRPC_METHOD_PATTERN: &str = r"^[A-Za-z_][A-Za-z0-9_.]*/(\*|[A-Z
 
 /// Sends a late GET, HEAD or OPTIONS request without a body to a second backend too, and uses the first answer. This
 /// adds at most 5% of requests.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[educe(Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Hedging {
     /// Whether requests are hedged.
+    #[educe(Default = true)]
     pub enabled: bool,
 
     /// gRPC methods that are safe to run twice, such as `shop.Catalog/GetItem` or `shop.Search/*`. Other calls are not
@@ -24,10 +26,4 @@ pub struct Hedging {
         extend("x-kubernetes-list-type" = "set")
     )]
     pub grpc_methods: Vec<String>,
-}
-
-impl Default for Hedging {
-    fn default() -> Self {
-        Self { enabled: true, grpc_methods: Vec::new() }
-    }
 }

@@ -13,7 +13,8 @@ use super::{BalancerConfig, affinity::AffinitySession, feedback::Spillover};
 
 /// Per-listener state that is kept when the picker is rebuilt. Workers read the settings in it, and a
 /// configuration change updates them.
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub(super) struct SharedBalancerState {
     pub(super) replies: ReplyHistory,
     /// A counter that orders the successes and failures of different backends. See
@@ -33,10 +34,13 @@ pub(super) struct SharedBalancerState {
     pub(super) failover_count: AtomicU64,
     /// Consecutive failures that trigger outlier detection, or 0 if it is disabled.
     failure_threshold: AtomicU32,
+    #[educe(Default = AtomicBool::new(true))]
     checks_enabled: AtomicBool,
     /// Whether the algorithm needs latency samples.
     uses_latency: AtomicBool,
+    #[educe(Default = AtomicUsize::new(usize::MAX))]
     max_connections: AtomicUsize,
+    #[educe(Default = AtomicUsize::new(usize::MAX))]
     max_pending_connections: AtomicUsize,
     idle_connection_signals: Arc<IdleConnectionSignals>,
     /// Affinity sessions by site name. The map is only used while building a picker.
@@ -51,28 +55,6 @@ pub struct IdleConnectionSignals {
     pub close_requested: Notify,
     /// Notified when a connection to a backend is closed while requests are waiting for a connection slot.
     pub(super) connection_slot_freed: Notify,
-}
-
-impl Default for SharedBalancerState {
-    fn default() -> Self {
-        Self {
-            replies: ReplyHistory::default(),
-            failure_streak_clock: AtomicU64::new(0),
-            outlier_detected: Notify::new(),
-            round_robin_counters: WeakMap::default(),
-            spillovers: WeakMap::default(),
-            reviewed_at_millis: AtomicU64::new(0),
-            avoids_backends: AtomicBool::new(false),
-            failover_count: AtomicU64::new(0),
-            failure_threshold: AtomicU32::new(0),
-            checks_enabled: AtomicBool::new(true),
-            uses_latency: AtomicBool::new(false),
-            max_connections: AtomicUsize::new(usize::MAX),
-            max_pending_connections: AtomicUsize::new(usize::MAX),
-            idle_connection_signals: Arc::default(),
-            affinity_sessions: WeakMap::default(),
-        }
-    }
 }
 
 impl SharedBalancerState {
