@@ -16610,6 +16610,10 @@ rules:
 - apiGroups: [gateway.networking.k8s.io]
   resources: [httproutes/status, grpcroutes/status]
   verbs: [update]
+# Which Deployment gets the Events about a pod's problems.
+- apiGroups: [apps]
+  resources: [replicasets]
+  verbs: [get]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]

@@ -58,12 +58,16 @@ rules:
   verbs: [create]
 # How many pods their owners want: one that was scaled in meanwhile replaces none.
 - apiGroups: [apps]
-  resources: [replicasets, statefulsets, daemonsets]
+  resources: [statefulsets, daemonsets]
   verbs: [get]
 - apiGroups: [""]
   resources: [replicationcontrollers]
   verbs: [get]
 {{- end }}
+# Which Deployment gets the Events about a pod's problems.
+- apiGroups: [apps]
+  resources: [replicasets]
+  verbs: [get]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]

@@ -75,7 +75,10 @@ tests:
       content: {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
   - contains:
       path: rules
-      content: {apiGroups: [apps], resources: [replicasets, statefulsets, daemonsets], verbs: [get]}
+      content: {apiGroups: [apps], resources: [statefulsets, daemonsets], verbs: [get]}
+  - contains:
+      path: rules
+      content: {apiGroups: [apps], resources: [replicasets], verbs: [get]}
 - it: see whether the webhook's configuration is there where cert-manager writes its caBundle
   documentIndex: 0
   set: {eviction.enabled: true, certificates.certManager.enabled: true}

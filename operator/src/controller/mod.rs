@@ -22,7 +22,8 @@
 //! | gateway.networking.k8s.io | httproutes, grpcroutes, referencegrants | get list watch | routes for captured Services; cross-namespace Service references |
 //! | gateway.networking.k8s.io | the status of both route kinds | update | route status |
 //! | (core) | pods/eviction | create | only with the chart value eviction.enabled: replacing pods that drifted from their policy |
-//! | apps, (core) | replicasets, statefulsets, daemonsets, replicationcontrollers | get | only with eviction.enabled: checking whether a replacement is expected |
+//! | apps | replicasets | get | finding the Deployment for a problem's Events; eviction |
+//! | apps, (core) | statefulsets, daemonsets, replicationcontrollers | get | only with eviction.enabled: checking whether a replacement is expected |
 //! | events.k8s.io | events | create patch | Events |
 //! | authentication.k8s.io | tokenreviews | create | identity: authenticating a sidecar's token |
 //! | authorization.k8s.io | subjectaccessreviews | create | only with the chart value monitoring.authentication.enabled: authorizing metrics scrapes |
@@ -55,6 +56,7 @@ pub(crate) mod metrics;
 mod objects;
 mod plan;
 pub(crate) mod pod_counts;
+mod problem_events;
 mod programmed;
 mod queue;
 mod reconcile;
@@ -97,6 +99,9 @@ const DEBOUNCE_DELAY: Duration = Duration::from_millis(100);
 /// Delay between a configuration change and polling the sidecars. Sidecars normally load a new configuration
 /// within two seconds.
 const SIDECAR_POLL_DELAY: Duration = Duration::from_secs(5);
+
+/// Delay between a poll that finds symptoms and their diagnosis, so that one covers several policies.
+const DIAGNOSIS_DELAY: Duration = Duration::from_secs(5);
 
 /// Delay between a policy change and the eviction of its pods, if enabled. One edit is often followed by
 /// another.
@@ -178,6 +183,11 @@ async fn run_as_leader(reconciler: &Arc<Reconciler>) {
                         jobs.schedule(Job::Rollout(key), Duration::ZERO);
                     }
                 }
+                if let Job::PollSidecars(key) = &job
+                    && reconciler.has_symptoms(key)
+                {
+                    jobs.schedule(Job::Diagnose(key.namespace.clone()), DIAGNOSIS_DELAY);
+                }
                 match result {
                     Ok(action) => {
                         failures.remove(&job);
@@ -238,6 +248,7 @@ async fn run_job(
             Job::Reconcile(key) => reconciler.reconcile(key).await,
             Job::WriteConfig(key) => reconciler.write_config(key).await,
             Job::PollSidecars(key) => reconciler.poll_sidecars(key).await,
+            Job::Diagnose(namespace) => reconciler.publish_problems(namespace).await,
             Job::Evict(key) => reconciler.run_eviction_pass(key).await,
             Job::Rollout(key) => reconciler.advance_rollout(key).await,
             Job::RouteStatus => reconciler.update_route_statuses().await,
@@ -253,6 +264,7 @@ fn log_job_failure(job: &Job, error: &ReconcileError) {
         Job::Reconcile(key) => (Some(key), "failed to apply policy"),
         Job::WriteConfig(key) => (Some(key), "failed to write the configuration"),
         Job::PollSidecars(key) => (Some(key), "failed to look up the IPs of the policy's pods"),
+        Job::Diagnose(_) => (None, "failed to read a namespace for the Events about its problems"),
         Job::Evict(key) => (Some(key), "failed to evict pod"),
         Job::Rollout(key) => (Some(key), "failed to advance image rollout"),
         Job::RouteStatus => (None, "failed to update route status"),

@@ -33,6 +33,8 @@ pub(super) enum Job {
     /// other writes can hang.
     WriteConfig(ObjectKey),
     PollSidecars(ObjectKey),
+    /// Publishes Events for the problems of a namespace.
+    Diagnose(String),
     Evict(ObjectKey),
     Rollout(ObjectKey),
     /// Updates the status of all routes.
@@ -47,7 +49,7 @@ impl Job {
     fn max_concurrency(&self) -> usize {
         match self {
             Self::Reconcile(_) | Self::WriteConfig(_) => 8,
-            Self::Evict(_) => 4,
+            Self::Evict(_) | Self::Diagnose(_) => 4,
             // These jobs spend most of their time waiting for sidecars or pod events, so many can run
             // concurrently.
             Self::PollSidecars(_) | Self::Rollout(_) => 16,
@@ -62,6 +64,7 @@ impl Job {
             | Self::PollSidecars(key)
             | Self::Evict(key)
             | Self::Rollout(key) => &key.namespace,
+            Self::Diagnose(namespace) => namespace,
             Self::RouteStatus | Self::CollectGarbage => "",
         }
     }

@@ -30,6 +30,7 @@ use super::{
     evict::{self, Evictor},
     live, mesh,
     plan::{self, PlanContext, ReconcilePlan, StaleObject},
+    problem_events::ProblemEvents,
     reports::{self, PolicyReport, PolicyReportStore},
     rollout::RolloutManager,
     route_status, route_status_writer,
@@ -135,6 +136,7 @@ pub struct Reconciler {
     /// policies.
     reports: Mutex<PolicyReportStore>,
     status_poller: StatusPoller,
+    problem_events: ProblemEvents,
     evictor: Evictor,
     rollouts: RolloutManager,
 }
@@ -146,6 +148,7 @@ impl Reconciler {
             config_writer: ConfigWriter::new(client.clone(), Arc::clone(&index), context.clone()),
             index,
             applier: Applier::new(client.clone()),
+            problem_events: ProblemEvents::new(client.clone(), instance.clone()),
             status_writer: StatusWriter::new(client.clone(), instance, context.operator_install.is_some()),
             reports: Mutex::default(),
             status_poller: StatusPoller::new(client.clone()),
@@ -160,6 +163,7 @@ impl Reconciler {
     pub(super) fn reset(&self) {
         self.evictor.reset();
         self.applier.reset();
+        self.problem_events.logs.lock().clear();
         self.config_writer.retain(|_| false);
         // Reset the rollout state so that pod events from an earlier leadership term are not replayed. They
         // may be out of date: a canary that was waiting for its image then may be running now.
@@ -423,6 +427,15 @@ impl Reconciler {
     /// Polls the policy's sidecars for the configuration that they run.
     pub(super) async fn poll_sidecars(&self, policy: &ObjectKey) -> Result<RequeueAction, ReconcileError> {
         Ok(self.status_poller.poll(policy, &self.index).await?.into())
+    }
+
+    pub(super) fn has_symptoms(&self, policy: &ObjectKey) -> bool {
+        let reports = self.index.sidecar_reports.get(policy);
+        reports.is_some_and(|reports| reports.by_pod.values().any(|status| status.has_symptoms))
+    }
+
+    pub(super) async fn publish_problems(&self, namespace: &str) -> Result<RequeueAction, ReconcileError> {
+        Ok(self.problem_events.update(namespace, &self.index).await?.into())
     }
 
     /// Deletes the objects that no policy or pod needs any more.

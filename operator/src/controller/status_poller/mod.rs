@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crds::{diagnosis::Severity, names::ADMIN_PORT, settings::MeshAccess};
+use crds::{diagnosis::Severity, mesh::MeshReport, names::ADMIN_PORT, settings::MeshAccess};
 use futures::{StreamExt, stream};
 use k8s_openapi::jiff::Timestamp;
 use kube::Client;
@@ -38,11 +38,8 @@ const UNRESPONSIVE_THRESHOLD: usize = 64;
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Minimum delay before an out-of-date sidecar is polled again.
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval between polls of all sidecars, including those that are up to date.
-const FULL_POLL_INTERVAL: Duration = Duration::from_secs(300);
-/// Replaces [`FULL_POLL_INTERVAL`] for meshed pods, whose reports cover about a minute of traffic, and while a
-/// sidecar has a problem.
-const SHORT_POLL_INTERVAL: Duration = Duration::from_secs(50);
+/// Interval between polls of all sidecars, whose reports cover about a minute of traffic.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(50);
 
 /// A sidecar's status and, if its pod is meshed and it reported that too, the state of its mesh.
 type PollResult = (SidecarReport, Option<MeshSummary>);
@@ -100,12 +97,7 @@ impl StatusPoller {
 
         let previous = previous.as_deref().filter(|previous| previous.desired == desired);
         let meshed = MeshedPods::new(policy, index);
-        let interval = |by_pod: &HashMap<String, SidecarSyncStatus>| {
-            let is_quiet = meshed.uids.is_empty() && by_pod.values().all(|status| status.problem.is_none());
-            if is_quiet { FULL_POLL_INTERVAL } else { SHORT_POLL_INTERVAL }
-        };
-        let recent =
-            previous.filter(|previous| previous.last_full_poll.elapsed() < interval(&previous.by_pod));
+        let recent = previous.filter(|previous| previous.last_full_poll.elapsed() < POLL_INTERVAL);
         let is_confirmed = |uid: &String| {
             let status = recent.and_then(|recent| recent.by_pod.get(uid));
             status.is_some_and(|status| status.state == ConfigSyncState::Current)
@@ -145,12 +137,18 @@ impl StatusPoller {
                 // A starting sidecar is impaired only once its startup is overdue.
                 let report =
                     report.filter(|report| !report.is_starting() || state != ConfigSyncState::Pending);
+                let has_symptoms = exit.is_some()
+                    || matches!(state, ConfigSyncState::Unresponsive | ConfigSyncState::NotStarted)
+                    || report.as_ref().is_some_and(|report| !report.0.problems.is_empty())
+                    || mesh.as_ref().is_some_and(|mesh| mesh.has_failures || !mesh.plaintext.is_empty());
+                let problem = exit.or(report.and_then(|report| report.impairment()));
                 (
                     uid,
                     SidecarSyncStatus {
                         pod,
                         state,
-                        problem: exit.or(report.and_then(|report| report.impairment())),
+                        problem,
+                        has_symptoms,
                         mesh,
                         address,
                         state_since: since,
@@ -161,7 +159,7 @@ impl StatusPoller {
         let is_pending = by_pod.values().any(|status| status.state == ConfigSyncState::Pending);
         let settled = !is_pending || previous.is_some_and(|previous| previous.propagation_complete);
         let last_full_poll = recent.map_or(now, |recent| recent.last_full_poll);
-        let next = next_poll_delay(by_pod.values(), now, last_full_poll, interval(&by_pod));
+        let next = next_poll_delay(by_pod.values(), now, last_full_poll);
         index.record_reports(
             policy,
             Some(SidecarReports { desired, by_pod, propagation_complete: settled, last_full_poll }),
@@ -180,8 +178,9 @@ impl StatusPoller {
         let mut requests = stream::iter(targets)
             .map(|(uid, address)| async move {
                 let access = meshed.uids.contains(&uid).then_some(&meshed.access);
-                let result = poll_sidecar(SocketAddr::new(address, port), access).await;
-                (uid, result)
+                let result = query_sidecar(SocketAddr::new(address, port), access.is_some()).await;
+                let summarize = |mesh: Option<MeshReport>| Some(MeshSummary::new(&mesh?, access?));
+                (uid, result.map(|(report, mesh)| (report, summarize(mesh))))
             })
             .buffer_unordered(MAX_CONCURRENT_REQUESTS);
         let mut reports = HashMap::new();
@@ -199,13 +198,18 @@ impl StatusPoller {
     }
 }
 
-/// Polls one sidecar. `access` is set if its pod is meshed.
-async fn poll_sidecar(address: SocketAddr, access: Option<&MeshAccess>) -> Option<PollResult> {
+/// Polls one sidecar.
+pub(super) async fn query_sidecar(
+    address: SocketAddr,
+    is_meshed: bool,
+) -> Option<(SidecarReport, Option<MeshReport>)> {
     let report = timeout(RESPONSE_TIMEOUT, sidecars::query_direct(address)).await.ok()?.ok()?;
-    let Some(access) = access.filter(|_| !report.is_starting()) else { return Some((report, None)) };
+    if !is_meshed || report.is_starting() {
+        return Some((report, None));
+    }
     let mesh =
         timeout(RESPONSE_TIMEOUT, sidecars::query_mesh_direct(address)).await.ok().and_then(Result::ok);
-    Some((report, mesh.flatten().map(|mesh| MeshSummary::new(&mesh, access))))
+    Some((report, mesh.flatten()))
 }
 
 /// Returns a sidecar's new state and the time from which its propagation timeout is measured.
@@ -221,7 +225,7 @@ fn next_sync_state(
     let timed_out = now.duration_since(since) >= PROPAGATION_TIMEOUT;
     match report.map(|report| report.sync_state(desired)) {
         // Keep a starting sidecar pending so that it is polled again soon. Sidecars report problems only
-        // after startup, and up-to-date ones are not polled for minutes.
+        // after startup, and up-to-date ones are not polled for a minute.
         Some(ReportedConfigState::Current)
             if !timed_out && report.is_some_and(SidecarReport::is_starting) =>
         {
@@ -243,13 +247,14 @@ fn next_poll_delay<'a>(
     statuses: impl Iterator<Item = &'a SidecarSyncStatus>,
     now: Instant,
     last_full_poll: Instant,
-    interval: Duration,
 ) -> Duration {
-    let remaining = interval.saturating_sub(now.duration_since(last_full_poll));
-    let until_full_poll = remaining + interval.mul_f64(fastrand::f64() / 5.0);
+    let remaining = POLL_INTERVAL.saturating_sub(now.duration_since(last_full_poll));
+    let until_full_poll = remaining + POLL_INTERVAL.mul_f64(fastrand::f64() / 5.0);
     let not_current = statuses.filter(|statuses| statuses.state != ConfigSyncState::Current);
     match not_current.map(|statuses| now.duration_since(statuses.state_since)).min() {
-        Some(waited) => waited.clamp(MIN_POLL_INTERVAL, interval).min(until_full_poll.max(MIN_POLL_INTERVAL)),
+        Some(waited) => {
+            waited.clamp(MIN_POLL_INTERVAL, POLL_INTERVAL).min(until_full_poll.max(MIN_POLL_INTERVAL))
+        }
         None => until_full_poll,
     }
 }

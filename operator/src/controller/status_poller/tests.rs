@@ -53,6 +53,7 @@ fn index_with_pods(hosts: &[u8]) -> (Index, ObjectKey) {
             pod: pod.clone(),
             state: ConfigSyncState::Pending,
             problem: None,
+            has_symptoms: false,
             mesh: None,
             address,
             state_since: Instant::now(),
@@ -141,6 +142,26 @@ async fn polls_mesh_report_of_meshed_pods() {
 }
 
 #[tokio::test]
+async fn problems_and_denials_are_symptoms() {
+    let edge = |denied| json!({"edges": [{"direction": "Inbound", "peer": "a/b", "service": "", "port": 80, "protocol": "Tcp", "transport": "Tls", "denied": denied}]});
+    for (problems, mesh, expected) in [
+        (json!([]), edge(0), false),
+        (json!([{"code": "ServerErrors"}]), edge(0), true),
+        (json!([]), edge(1), true),
+    ] {
+        let (index, policy) = index_with_pods(&[1]);
+        let annotations =
+            [("sidecar.io/injected-policy", "data"), ("sidecar.io/mesh", r#"{"capture":"HostsFile"}"#)];
+        testing::add_pod(&index, "a", "1", &annotations);
+        let status = json!({"hash": apply_config(&index, "new").hash, "problems": problems}).to_string();
+        let router = Router::new().route("/status", get(async move || status));
+        let port = serve(router.route("/mesh", get(async move || mesh.to_string()))).await;
+        StatusPoller { client: client(), port }.poll(&policy, &index).await.unwrap();
+        assert_eq!(index.sidecar_reports.get(&policy).unwrap().by_pod["1"].has_symptoms, expected);
+    }
+}
+
+#[tokio::test]
 async fn polls_starting_sidecar_again() {
     let (index, policy) = index_with_pods(&[1]);
     let hash = apply_config(&index, "new").hash.unwrap();
@@ -164,7 +185,7 @@ async fn skips_current_sidecar_until_config_changes() {
     let port = serve(Router::new().route("/status", get(async move || status))).await;
     let status_poller = StatusPoller { client: client(), port };
     let next = status_poller.poll(&policy, &index).await.unwrap().unwrap();
-    assert!(next > FULL_POLL_INTERVAL - MIN_POLL_INTERVAL, "{next:?}");
+    assert!(next > POLL_INTERVAL - MIN_POLL_INTERVAL, "{next:?}");
     assert!(index.sidecar_reports.get(&policy).unwrap().propagation_complete);
 
     let unreachable = StatusPoller { client: client(), port: serve(Router::new()).await };
@@ -198,6 +219,7 @@ async fn pending_ends_at_propagation_timeout() {
         pod: "a".to_owned(),
         state,
         problem: None,
+        has_symptoms: false,
         mesh: None,
         address: None,
         state_since: Instant::now(),
@@ -228,16 +250,15 @@ async fn poll_backoff_grows_for_unresponsive_sidecar() {
         pod: "a".to_owned(),
         state,
         problem: None,
+        has_symptoms: false,
         mesh: None,
         address: None,
         state_since: start,
     };
     let statuses = [sync_status(ConfigSyncState::Current), sync_status(ConfigSyncState::Unresponsive)];
-    let after = |seconds: u64| {
-        next_poll_delay(statuses.iter(), start + Duration::from_secs(seconds), start, FULL_POLL_INTERVAL)
-    };
-    assert_eq!([after(1), after(40)], [MIN_POLL_INTERVAL, Duration::from_secs(40)]);
-    assert!(after(290) <= FULL_POLL_INTERVAL.mul_f64(0.3), "a full poll is due by then");
+    let after = |seconds: u64| next_poll_delay(statuses.iter(), start + Duration::from_secs(seconds), start);
+    assert_eq!([after(1), after(20)], [MIN_POLL_INTERVAL, Duration::from_secs(20)]);
+    assert!(after(48) <= POLL_INTERVAL.mul_f64(0.3), "a full poll is due by then");
 }
 
 #[tokio::test]

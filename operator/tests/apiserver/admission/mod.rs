@@ -9,6 +9,7 @@ mod other_webhooks;
 mod platforms;
 mod policies;
 mod prediction;
+mod problem_events;
 mod rejections;
 mod releases;
 mod s3;

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::graph::{Graph, PodMetrics};
 use crate::{
-    diagnosis::Problem,
+    diagnosis::{PastProblem, Problem},
     traffic::{MeshEdge, MeshSurvey},
 };
 
@@ -17,6 +17,7 @@ pub struct Snapshot {
     #[serde(flatten)]
     pub graph: Graph,
     problems: Vec<PlacedProblem>,
+    pub past_problems: Vec<PastProblem>,
     /// The number of pods that can only sample their plaintext connections.
     sampled_pods: usize,
 }
@@ -39,10 +40,7 @@ impl Snapshot {
         problems: &[Problem],
     ) -> Self {
         let graph = Graph::build(namespace, survey, edges, metrics);
-        let problems = problems.iter().filter(|problem| {
-            problem.namespace == namespace
-                || problem.workloads.iter().any(|workload| workload.namespace == namespace)
-        });
+        let problems = problems.iter().filter(|problem| problem.affects_namespace(namespace));
         let problems = problems.map(|problem| {
             let mut problem = problem.clone();
             if problem.namespace != namespace {
@@ -56,6 +54,7 @@ impl Snapshot {
         Self {
             time: Timestamp::now().as_second(),
             problems: problems.collect(),
+            past_problems: Vec::new(),
             graph,
             sampled_pods: sampled.count(),
         }

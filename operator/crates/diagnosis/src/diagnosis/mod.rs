@@ -2,6 +2,7 @@
 //! adds what only the cluster's objects reveal. Commands and the dashboard only select and print. Does no I/O.
 
 mod calls;
+mod events;
 mod mesh;
 mod pods;
 mod policies;
@@ -15,6 +16,7 @@ use std::cmp::Reverse;
 use k8s_openapi::jiff::Timestamp;
 
 pub use self::{
+    events::{EVENT_REPORTER, PastProblem, past_problems},
     pods::{NamespaceLabels, WorkloadFault},
     policies::PolicyState,
     problem::{Problem, format_names},

@@ -24,7 +24,7 @@ pub struct Problem {
     /// A command that helps with the fix, without the flags for the cluster and the namespace.
     pub command: Option<String>,
     /// The calls that failed in about the last minute, as far as they were counted.
-    pub(crate) failed_calls: u64,
+    pub failed_calls: u64,
     pub manual: String,
     /// The affected workloads. Empty if the problem is not about particular ones.
     #[serde(skip)]
@@ -73,6 +73,10 @@ impl Problem {
 
     pub fn is_error(&self) -> bool {
         self.severity == Severity::Error
+    }
+
+    pub fn affects_namespace(&self, namespace: &str) -> bool {
+        self.namespace == namespace || self.workloads.iter().any(|workload| workload.namespace == namespace)
     }
 
     /// Returns `true` if the problem can affect a pod.

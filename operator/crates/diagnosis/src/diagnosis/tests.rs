@@ -366,3 +366,35 @@ fn error_in_pod_makes_only_its_policy_unhealthy() {
         PolicyState { namespace: "shop".to_owned(), name: "other".to_owned(), ..PolicyState::default() };
     assert!(other.is_healthy(&survey, &problems));
 }
+
+#[test]
+fn past_problems_are_listed_once_and_only_for_an_hour() {
+    let now: Timestamp = NOW.parse().unwrap();
+    let problem = |name: &str| {
+        let subject = Peer { namespace: "shop".to_owned(), name: format!("svc/{name}"), account: None };
+        Problem::new(Code::ServerErrors, &subject, "the cause", "the fix")
+    };
+    let minutes = k8s_openapi::jiff::SignedDuration::from_mins;
+    let history = [
+        ("old", 70, Some(1)),
+        ("twice", 50, None),
+        ("twice", 48, Some(2)),
+        ("twice", 48, Some(2)),
+        ("lost", 30, None),
+        ("twice", 13, None),
+        ("twice", 10, Some(3)),
+        ("current", 5, None),
+    ];
+    let events = history.map(|(name, age, lasted)| {
+        let event = problem(name).to_event(lasted.map(minutes));
+        let time = (now - minutes(age)).to_string();
+        let event = json!({"metadata": {"namespace": "shop"}, "reason": event.reason, "message": event.note, "eventTime": time});
+        serde_json::from_value(event).unwrap()
+    });
+    let past = past_problems(events.into(), &[problem("current")], now);
+    let starts: Vec<_> = past.iter().map(|past| past.message.split(" The cause").next().unwrap()).collect();
+    assert_eq!(
+        starts,
+        ["twice is failing. Ended after 2m.", "lost is failing.", "twice is failing. Ended after 3m."]
+    );
+}

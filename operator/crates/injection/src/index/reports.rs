@@ -31,6 +31,7 @@ impl SidecarReports {
                     pod,
                     state: state.clone(),
                     problem: None,
+                    has_symptoms: false,
                     mesh: None,
                     address: None,
                     state_since: now,
@@ -53,6 +54,8 @@ pub struct SidecarSyncStatus {
     pub state: ConfigSyncState,
     /// A problem that the sidecar reports about itself.
     pub problem: Option<Impairment>,
+    /// Whether a diagnosis may find a problem with the pod or its calls.
+    pub has_symptoms: bool,
     /// The sidecar's part in the mesh. `None` if the pod is not meshed or the sidecar did not report it.
     pub mesh: Option<MeshSummary>,
     pub address: Option<IpAddr>,

@@ -21,6 +21,8 @@ pub struct MeshSummary {
     pub plaintext: Vec<String>,
     /// Describes the plaintext connections that the sidecar recently rejected.
     pub rejected: Vec<String>,
+    /// Whether a call was denied, or those of an edge fail often enough to be a problem.
+    pub has_failures: bool,
 }
 
 impl MeshSummary {
@@ -32,6 +34,10 @@ impl MeshSummary {
         };
         Self {
             mode: report.mode,
+            has_failures: report
+                .edges
+                .iter()
+                .any(|edge| edge.stats.denied > 0 || !edge.stats.outcomes.problems().is_empty()),
             plaintext: list(&|edge| edge.key.transport.is_plaintext() && !is_permitted(edge, report, access)),
             rejected: list(&|edge| edge.key.transport == EdgeTransport::Rejected),
         }

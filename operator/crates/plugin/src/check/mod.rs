@@ -23,6 +23,7 @@ use hyper::{
     Request,
     header::{CONTENT_TYPE, WARNING},
 };
+use jiff::Timestamp;
 use k8s_openapi::api::{
     admissionregistration::v1::{MutatingWebhookConfiguration, ValidatingAdmissionPolicyBinding},
     authorization::v1::{ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec},
@@ -33,7 +34,11 @@ use kube::{
     api::{ListParams, PostParams},
     client::Body,
 };
-use operator_diagnosis::{diagnosis::Problem, errors::format_error_chain, listing::visit_all};
+use operator_diagnosis::{
+    diagnosis::{PastProblem, Problem},
+    errors::format_error_chain,
+    listing::visit_all,
+};
 use operator_injection::index::NodeInfo;
 use serde::Serialize;
 
@@ -78,12 +83,15 @@ const OTHER_INJECTORS: [&str; 4] = ["istio", "linkerd", "dapr", "vault"];
 
 /// The result of `kubectl sidecar check`.
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct CheckReport {
     passed: bool,
     /// Ends with one finding per problem.
     findings: Vec<Finding>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     problems: Vec<Problem>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    past_problems: Vec<PastProblem>,
     /// The predicted effects of manifests. `findings` has them too, as text.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     workloads: Vec<WorkloadReport>,
@@ -95,6 +103,10 @@ impl Printable for CheckReport {
     fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut checks = self.findings.iter().take(self.findings.len() - self.problems.len());
         checks.try_for_each(|finding| writeln!(out, "{finding}"))?;
+        for PastProblem { namespace, time, message } in &self.past_problems {
+            let minutes = Timestamp::now().duration_since(*time).as_mins();
+            writeln!(out, "{}", Finding::note(format!("[{namespace}] {minutes} min ago: {message}")))?;
+        }
         write_problems(out, &self.problems, &self.context_flags)
     }
 }
@@ -122,15 +134,16 @@ pub async fn check(args: &CheckArgs, flags: &ConnectionArgs, out: impl Write) ->
     }
     let context_flags = flags.context_flags();
     let mut problems = Vec::new();
+    let mut past_problems = Vec::new();
     let files = FileCheck { files: &args.files, previous: &args.previous, allowed: &args.allow };
     let (mut findings, workloads) = match client.filter(|_| args.files.is_empty()) {
         Some(client) => {
             let only_namespace = flags.namespace().filter(|_| !args.all_namespaces);
             let mut findings = check_cluster(client, namespace).await?;
-            let (checked, found) =
+            let checked;
+            (checked, problems, past_problems) =
                 running::check_running(client, only_namespace, namespace, &context_flags).await;
             findings.extend(checked);
-            problems = found;
             (findings, Vec::new())
         }
         None => files.run(client, namespace).await?,
@@ -144,7 +157,7 @@ pub async fn check(args: &CheckArgs, flags: &ConnectionArgs, out: impl Write) ->
     findings.extend(problems.iter().map(Finding::from_problem));
     let passed = findings.iter().all(|finding| finding.severity != Severity::Error);
     args.output
-        .print(&CheckReport { passed, findings, problems, workloads, context_flags }, out)
+        .print(&CheckReport { passed, findings, problems, past_problems, workloads, context_flags }, out)
         .map_err(ClusterError::Write)?;
     Ok(passed)
 }

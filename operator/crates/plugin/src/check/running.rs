@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crds::policy::conditions;
 use kube::{Client, api::ListParams};
 use operator_diagnosis::{
-    diagnosis::{ClusterObjects, PERMISSIVE_MESSAGE, Problem, WorkloadFault},
+    diagnosis::{ClusterObjects, PERMISSIVE_MESSAGE, PastProblem, Problem, WorkloadFault},
     traffic::{MeshSurvey, SurveyedPod},
 };
 use operator_injection::prediction::Effect;
@@ -14,7 +14,7 @@ use super::{mesh, s3_calls::check_idle_listeners};
 use crate::{
     cluster::{
         observation::{Observation, POLICIES, TIME_LIMIT},
-        workloads::to_peer,
+        workloads::{list_past_problems, to_peer},
     },
     finding::{Finding, Severity},
     prediction::inputs::PredictionInputs,
@@ -24,13 +24,13 @@ use crate::{
 const MAX_CHECKED_SIDECARS: usize = 500;
 
 /// Checks `only_namespace`, or all namespaces if it is `None`. If the user cannot list pods cluster-wide,
-/// checks only `fallback_namespace`. Returns what was checked, and the problems.
+/// checks only `fallback_namespace`. Returns what was checked, the problems, and those of the last hour.
 pub(crate) async fn check_running(
     client: &Client,
     only_namespace: Option<&str>,
     fallback_namespace: &str,
     context_flags: &str,
-) -> (Vec<Finding>, Vec<Problem>) {
+) -> (Vec<Finding>, Vec<Problem>, Vec<PastProblem>) {
     let params = ListParams::default();
     let (namespace, listed) = match Observation::list(client, only_namespace, &params).await {
         Err(kube::Error::Api(status)) if status.is_forbidden() && only_namespace.is_none() => {
@@ -59,6 +59,8 @@ pub(crate) async fn check_running(
     let bypasses = mesh::describe_bypasses(unmeshed.filter(|pod| pod.namespace() == fallback_namespace));
     findings.extend(bypasses.into_iter().map(Finding::note));
     findings.extend(unknown);
+    let past = list_past_problems(client, namespace, &problems).await;
+    findings.extend(past.as_ref().err().map(|error| Finding::unknown("problems of the last hour", error)));
     findings.extend(observation.unread.iter().map(|(subject, error)| match error {
         kube::Error::Api(status) if status.is_not_found() && subject == POLICIES => {
             Finding::note("the cluster has no SidecarPolicy: its CRD is not installed")
@@ -67,7 +69,7 @@ pub(crate) async fn check_running(
     }));
     findings.extend(summarize_policies(&observation, namespace, &problems));
     findings.extend(summarize_sidecars(&observation.survey, &problems, context_flags));
-    (findings, problems)
+    (findings, problems, past.unwrap_or_default())
 }
 
 /// Adds the workloads whose next pods would be rejected or lose their store's data. Returns a note if some

@@ -67,7 +67,7 @@ impl PodMeshState {
     }
 
     fn with_report(mut self, report: &MeshReport, access: &MeshAccess) -> Self {
-        let MeshSummary { mode, plaintext, rejected } = MeshSummary::new(report, access);
+        let MeshSummary { mode, plaintext, rejected, .. } = MeshSummary::new(report, access);
         if self.capture == Some(MeshCapture::Transparent) && mode == MeshMode::Strict {
             let account =
                 report.account.as_deref().and_then(|account| account.split_once('/')).unwrap_or_default();

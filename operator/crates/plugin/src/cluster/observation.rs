@@ -57,7 +57,7 @@ impl Observation {
         let services = observation.survey.list_services(client, namespace).await;
         observation.note(SERVICES, services);
         if observation.survey.pods.iter().any(|pod| pod.state.mounting_uid.is_some()) {
-            let events = workloads::list_events(client, namespace, "FailedMount").await;
+            let events = workloads::list_events(client, namespace, "reason=FailedMount").await;
             for event in observation.note("failed mounts of starting pods", events) {
                 observation.survey.pods.iter_mut().for_each(|pod| pod.state.add_mount_failure(&event));
             }

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crds::names::annotations::INJECT;
-use k8s_openapi::api::core::v1::Event;
+use k8s_openapi::{api::core::v1::Event, jiff::Timestamp};
 use kube::{
     Api, Client, ResourceExt,
     api::{ApiResource, DynamicObject, GroupVersionKind, ListParams},
 };
 use operator_diagnosis::{
-    diagnosis::WorkloadFault,
+    diagnosis::{EVENT_REPORTER, PastProblem, Problem, WorkloadFault, past_problems},
     listing::{list_all, scoped_api},
     traffic::{MeshSurvey, Peer},
 };
@@ -87,13 +87,23 @@ pub(super) async fn find_annotated(
     Ok(faults)
 }
 
-/// Lists the events that have this reason, oldest first.
+/// Lists the problems of the last hour that are not among the `current` ones.
+pub(crate) async fn list_past_problems(
+    client: &Client,
+    namespace: Option<&str>,
+    current: &[Problem],
+) -> Result<Vec<PastProblem>, kube::Error> {
+    let events = list_events(client, namespace, &format!("reportingComponent={EVENT_REPORTER}")).await?;
+    Ok(past_problems(events, current, Timestamp::now()))
+}
+
+/// Lists the events that have these fields, oldest first.
 pub(super) async fn list_events(
     client: &Client,
     namespace: Option<&str>,
-    reason: &str,
+    fields: &str,
 ) -> Result<Vec<Event>, kube::Error> {
-    let params = ListParams::default().fields(&format!("reason={reason}"));
+    let params = ListParams::default().fields(fields);
     let mut events = list_all(&scoped_api::<Event>(client, namespace), &params).await?;
     events.sort_by_key(|event| event.last_timestamp.clone());
     Ok(events)
@@ -106,7 +116,7 @@ pub(super) async fn find_rejected(
 ) -> Result<Vec<WorkloadFault>, kube::Error> {
     let mut messages = BTreeMap::new();
     for Event { involved_object: object, message, .. } in
-        list_events(client, namespace, "FailedCreate").await?
+        list_events(client, namespace, "reason=FailedCreate").await?
     {
         messages.insert((object.namespace, object.kind, object.name), message.unwrap_or_default());
     }

@@ -23,6 +23,7 @@ use crate::cluster::{
     injected_pods::visit_unfinished_pods,
     observation::{Observation, SERVICES},
     pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
+    workloads::list_past_problems,
 };
 
 /// Time allowed for listing objects, and again for querying the sidecars.
@@ -75,13 +76,12 @@ impl DashboardSource for ClusterSource {
             observation.query_sidecars(&self.client, |_| true, TIME_LIMIT).await;
             let metrics = self.scrape_sidecars(namespace, &observation.survey).await;
             let edges = fold_edges(&merge_edges(&observation.survey));
-            let snapshot = Snapshot::new(
-                namespace,
-                &observation.survey,
-                &edges,
-                Some(&metrics),
-                &observation.diagnose(),
-            );
+            let problems = observation.diagnose();
+            let mut snapshot =
+                Snapshot::new(namespace, &observation.survey, &edges, Some(&metrics), &problems);
+            let past =
+                timeout(TIME_LIMIT, list_past_problems(&self.client, Some(namespace), &problems)).await;
+            snapshot.past_problems = past.ok().and_then(Result::ok).unwrap_or_default();
             Ok(Some(Arc::new(snapshot)))
         }
         .boxed()

@@ -106,7 +106,7 @@ async fn status_names_unhealthy_listeners() {
 async fn check_names_unhealthy_listeners() {
     let fixture = Fixture::start();
     let client = fixture.connect().client;
-    let (findings, problems) = check_running(&client, Some("shop"), "shop", "").await;
+    let (findings, problems, _) = check_running(&client, Some("shop"), "shop", "").await;
     let mut titles: Vec<_> =
         problems.iter().map(|problem| (problem.title.replace(" of a", ""), problem.is_error())).collect();
     titles.sort();
@@ -132,7 +132,7 @@ async fn explain_names_unhealthy_listeners() {
 #[tokio::test]
 async fn check_needs_no_config_map() {
     let fixture = Fixture::start();
-    let (_, problems) = check_running(&fixture.connect_as(false).client, Some("shop"), "shop", "").await;
+    let (_, problems, _) = check_running(&fixture.connect_as(false).client, Some("shop"), "shop", "").await;
     assert_eq!(problems.iter().filter(|problem| problem.is_error()).count(), 2, "{problems:#?}");
 }
 

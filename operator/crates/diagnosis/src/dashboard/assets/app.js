@@ -10,6 +10,7 @@ import {
   renderBackends,
   renderCaches,
   renderConnections,
+  renderPastProblems,
   renderProblems,
   renderStatus,
   renderStores,
@@ -176,7 +177,7 @@ function renderPicker(namespaces, current) {
   if (namespaces || document.activeElement.id !== 'namespace') byId('namespace').value = current;
 }
 
-function renderSummary({ nodes, links, problems }) {
+function renderSummary({ nodes, links, problems, pastProblems }) {
   const figure = (value, caption) => html('span', { class: 'figure' }, html('strong', {}, value), ` ${caption}`);
   const calls = sum(links, link => link.traffic.calls);
   const success = sum(links, link => link.traffic.outcomes.success) / calls;
@@ -199,6 +200,8 @@ function renderSummary({ nodes, links, problems }) {
         ),
       problems.length > MAX_CHIPS &&
         html('a', { class: 'more', href: allProblems }, `${problems.length - MAX_CHIPS} more`),
+      pastProblems.length > 0 &&
+        html('a', { class: 'more', href: allProblems }, `${pastProblems.length} earlier in the last hour`),
     ),
     calls > 0 && [
       figure(formatRate(sum(links, link => link.traffic.rate)), 'calls'),
@@ -253,10 +256,9 @@ function renderMain(tab) {
 }
 
 function renderProblemsTab(nodes, snapshot) {
-  return renderProblems(
-    snapshot.problems.filter(({ node }) => !node || nodes.some(({ id }) => id === node)),
-    snapshot,
-  );
+  const problems = snapshot.problems.filter(({ node }) => !node || nodes.some(({ id }) => id === node));
+  const parts = [renderProblems(problems, snapshot), renderPastProblems(snapshot)];
+  return parts.some(Boolean) ? parts : null;
 }
 
 addEventListener('hashchange', () => {

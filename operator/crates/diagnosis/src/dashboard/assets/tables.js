@@ -134,6 +134,18 @@ export function renderProblems(problems, { contextFlags }) {
   );
 }
 
+export function renderPastProblems({ pastProblems }) {
+  if (pastProblems.length === 0) return null;
+  const renderNote = ({ time, message }) =>
+    html('p', {}, html('strong', {}, new Date(time).toLocaleTimeString([], { timeStyle: 'short' })), ' ', withCode(message));
+  return html(
+    'section',
+    { 'aria-label': 'Earlier' },
+    html('h3', {}, 'Earlier in the last hour'),
+    pastProblems.toReversed().map(renderNote),
+  );
+}
+
 export function listenersOf(nodes) {
   return nodes.flatMap(node =>
     Object.entries(node.listeners).map(([id, listener]) => ({
