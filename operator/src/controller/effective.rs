@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crds::{names, policy::SidecarPolicy};
+use operator_diagnosis::diagnosis::NO_MATCHING_PODS_REASON;
 use operator_injection::{
     index::{Index, ObjectKey, empty_features},
     inject::{mesh_warnings::mesh_warnings, select::selects_everything},
@@ -14,8 +15,6 @@ use super::{
     conditions::{ConditionStatus, ConditionUpdate},
     reports::PolicyReport,
 };
-
-pub(super) const NO_MATCHING_PODS_REASON: &str = "NoMatchingPods";
 
 /// Returns the condition if it is False. The policy stays Ready.
 pub(super) fn effective_condition(
@@ -70,6 +69,6 @@ fn describe_unmatched_selectors(key: &ObjectKey, policy: &SidecarPolicy, index: 
         (false, false) => return None,
     };
     Some(format!(
-        "{fields}: the policy applies to no pod; correct the labels, or create pods that opt in to injection"
+        "{fields}: the policy applies to no pod; unless a pod template pins it, correct the labels, or create pods that opt in to injection"
     ))
 }

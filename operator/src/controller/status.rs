@@ -11,7 +11,7 @@ use kube::{
     Client,
     runtime::events::{Event, EventType, Recorder, Reporter},
 };
-use operator_diagnosis::errors::format_error_chain;
+use operator_diagnosis::{diagnosis::NO_MATCHING_PODS_REASON, errors::format_error_chain};
 use operator_injection::index::{ObjectKey, PolicyInfo};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,7 +21,6 @@ use super::{
     FIELD_MANAGER,
     apply::is_namespace_terminating,
     conditions::{ConditionUpdates, build_conditions, is_problem, transitions},
-    effective::NO_MATCHING_PODS_REASON,
     empty_settings::with_empty_settings,
     evict::{eviction_disabled_condition, replaced_condition},
     status_patch::{apply_status, object_reference},

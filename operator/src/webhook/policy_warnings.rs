@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use crds::settings::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess};
+use crds::{
+    names::annotations::INJECT,
+    settings::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess},
+};
 use futures::future::join_all;
 use operator_diagnosis::diagnosis::format_names;
 use operator_injection::{
@@ -13,6 +16,7 @@ use operator_injection::{
     inject::mesh_warnings::mesh_warnings,
     prediction::{Effect, Environment, Finding, Forecast, Workload, controller_of, predict},
 };
+use serde_json::Value;
 use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 
 use super::{
@@ -108,7 +112,13 @@ async fn predict_edit(
 }
 
 async fn fetch_template(state: &WebhookState, workload: Workload) -> Option<Workload> {
-    let pod = state.policies.fetch_pod(&ObjectKey::new(&workload.namespace, &workload.name)).await?;
+    let mut pod = state.policies.fetch_pod(&ObjectKey::new(&workload.namespace, &workload.name)).await?;
+    // No field manager owns the annotation that the webhook gives a pod whose namespace opts in.
+    let field = format!("f:{INJECT}");
+    let is_owner = |entry: &Value| entry["fieldsV1"]["f:metadata"]["f:annotations"].get(&field).is_some();
+    if pod["metadata"]["managedFields"].as_array().is_some_and(|entries| !entries.iter().any(is_owner)) {
+        pod["metadata"]["annotations"].as_object_mut()?.remove(INJECT);
+    }
     let (kind, name) = controller_of(&pod);
     Some(Workload { kind: kind.to_owned(), name: name.to_owned(), template: pod, ..workload })
 }

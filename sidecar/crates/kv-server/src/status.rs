@@ -156,10 +156,11 @@ impl fmt::Display for KvStatus {
         }
         match connected {
             0 => writeln!(f, "peers     {known} known, none connected")?,
+            // Healthy peers differ whenever a write is on its way.
+            _ if agreeing < 1.0 => writeln!(f, "peers     {known} known, {connected} connected, syncing")?,
             _ => writeln!(
                 f,
-                "peers     {known} known, {connected} connected, {:.0} % of them with the same data",
-                agreeing * 100.0
+                "peers     {known} known, {connected} connected, 100 % of them with the same data"
             )?,
         }
         if let Some(primary) = &self.peers.primary {

@@ -63,7 +63,8 @@ impl StoreReport {
         let (style, state) = match (self.connected_peers, self.agreeing) {
             (0, _) => (TextStyle::Error, "isolated".to_owned()),
             (_, 1.0) => (TextStyle::Success, "in sync".to_owned()),
-            (_, agreeing) => (TextStyle::Warning, format!("{:.0}% in sync", agreeing * 100.0)),
+            // Healthy peers differ whenever a write is on its way.
+            _ => (TextStyle::Plain, "syncing".to_owned()),
         };
         let name = format!("  {} of {} peers connected", self.connected_peers, self.peers);
         let peers = (self.peers > 0).then(|| vec![(TextStyle::Plain, name), (style, state)]);
@@ -94,7 +95,7 @@ mod tests {
         assert_eq!(rows[0][0].1, "key-value store: 3 keys");
         assert_eq!(rows[0][1], (TextStyle::Error, "85% full".to_owned()));
         assert_eq!((rows[0][2].1.as_str(), rows[0][3].1.as_str()), ("10", "30"));
-        assert_eq!(rows[1][1], (TextStyle::Warning, "50% in sync".to_owned()));
+        assert_eq!(rows[1][1], (TextStyle::Plain, "syncing".to_owned()));
         let isolated = snapshot(9, 0).since(None, None);
         assert_eq!(isolated.to_rows().nth(1).unwrap().cells[1], (TextStyle::Error, "isolated".to_owned()));
     }

@@ -6,13 +6,15 @@ use crds::{
     diagnosis::{Code, Severity},
     mesh::{EdgeTransport, MeshCapture},
     pluralize,
+    policy::SidecarPolicySpec,
 };
 
 use super::{
     calls::callee_of,
     problem::{Problem, service_subject, short_name},
+    reported::ReportedProblem,
 };
-use crate::traffic::{MeshEdge, MeshSurvey, Peer};
+use crate::traffic::{MeshEdge, MeshSurvey, Peer, SurveyedPod};
 
 pub(super) fn check_edges(survey: &MeshSurvey, edges: &[MeshEdge], may_name_accounts: bool) -> Vec<Problem> {
     let mut problems = Vec::<Problem>::new();
@@ -36,6 +38,21 @@ pub(super) fn check_edges(survey: &MeshSurvey, edges: &[MeshEdge], may_name_acco
         }
     }
     problems
+}
+
+/// Returns `true` for a cache that misses while the mesh denies a caching pod of its namespace. To a reader, a
+/// member that is kept from the origin looks like one that is down.
+pub(super) fn explains_misses(survey: &MeshSurvey, known: &[Problem], group: &ReportedProblem<'_>) -> bool {
+    let has_cache =
+        |spec: &SidecarPolicySpec| spec.s3.is_some() || spec.http.iter().any(|http| http.cache.is_some());
+    let is_denied = |pod: &SurveyedPod| {
+        let mut denials = known.iter().filter(|known| known.code == Code::CallsDenied && known.is_error());
+        denials.any(|known| known.caller == Some(pod.workload.display_name(Some(&known.namespace))))
+    };
+    let mut neighbors = survey.pods.iter().filter(|pod| pod.namespace() == group.pod.namespace());
+    group.worst.code == Code::CacheMisses
+        && neighbors
+            .any(|pod| pod.policy.as_ref().is_some_and(|policy| has_cache(&policy.spec)) && is_denied(pod))
 }
 
 fn check_denials(edge: &MeshEdge, callee: &Peer, may_name_accounts: bool) -> Option<Problem> {

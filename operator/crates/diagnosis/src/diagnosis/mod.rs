@@ -18,7 +18,7 @@ use k8s_openapi::jiff::Timestamp;
 pub use self::{
     events::{EVENT_REPORTER, PastProblem, past_problems},
     pods::{NamespaceLabels, WorkloadFault},
-    policies::PolicyState,
+    policies::{NO_MATCHING_PODS_REASON, PolicyState},
     problem::{Problem, format_names},
 };
 use crate::traffic::{MeshEdge, MeshSurvey};
@@ -49,6 +49,7 @@ pub fn diagnose(
     problems.extend(mesh::check_services(survey, edges));
     problems.extend(pods::check_reports(survey, objects.is_some(), now));
     let mut reported = reported::group_problems(survey, now);
+    reported.retain(|group| !mesh::explains_misses(survey, &problems, group));
     if let Some(objects) = objects {
         problems.extend(pods::check_pods(survey, objects, now));
         problems.extend(policies::check_policies(survey, objects));

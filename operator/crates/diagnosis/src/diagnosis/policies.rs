@@ -20,6 +20,8 @@ use super::{
 };
 use crate::traffic::{MeshSurvey, Peer, SurveyedPod};
 
+pub const NO_MATCHING_PODS_REASON: &str = "NoMatchingPods";
+
 /// The root cause is the first of these conditions that is False, or else Unknown.
 const CONDITIONS_IN_DEPENDENCY_ORDER: [&str; 4] =
     [conditions::ACCEPTED, conditions::RESOLVED_REFS, conditions::PROGRAMMED, conditions::READY];
@@ -50,6 +52,8 @@ pub struct PolicyState {
     pub status: Option<SidecarPolicyStatus>,
     /// Why this release cannot parse the policy.
     pub parse_error: Option<String>,
+    /// Whether a pod template names it, so that it needs no pods now.
+    pub is_pinned: bool,
 }
 
 pub(super) fn check_policies(survey: &MeshSurvey, objects: &ClusterObjects) -> Vec<Problem> {
@@ -101,6 +105,10 @@ impl PolicyState {
 
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
         self.status.as_ref()?.conditions.iter().find(|condition| condition.type_ == kind)
+    }
+
+    pub fn has_no_pods(&self) -> bool {
+        self.condition(conditions::EFFECTIVE).is_some_and(|found| found.reason == NO_MATCHING_PODS_REASON)
     }
 
     /// Returns `true` if the policy has no problem, and its pods have no error.
@@ -186,6 +194,7 @@ impl PolicyState {
             && match condition.reason.as_str() {
                 conditions::ACCOUNT_NOT_IN_USE_REASON => true,
                 conditions::PENDING_REASON => false,
+                NO_MATCHING_PODS_REASON if self.is_pinned => false,
                 _ if self.is_shared() => condition.type_ == conditions::EFFECTIVE,
                 // These lag behind what the pods say now.
                 conditions::IMPAIRED_REASON => {

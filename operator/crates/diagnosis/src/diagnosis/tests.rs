@@ -398,3 +398,16 @@ fn past_problems_are_listed_once_and_only_for_an_hour() {
         ["twice is failing. Ended after 2m.", "lost is failing.", "twice is failing. Ended after 3m."]
     );
 }
+
+#[test]
+fn denied_cache_member_explains_misses() {
+    for (denied, expected) in [(0, Code::CacheMisses), (9, Code::CallsDenied)] {
+        let mut survey = shop(&[outbound("cart", json!({"denied": denied, "outcomes": {"denied": denied}}))]);
+        let mut policy = crate::traffic::testing::policy(&json!({}));
+        policy["spec"]["s3"] = json!({"region": "a"});
+        survey.set_policies("shop", &[std::sync::Arc::new(serde_json::from_value(policy).unwrap())]);
+        report(&mut survey, 1, json!([{"code": "CacheMisses", "subject": "cache s3"}]));
+        let problems = diagnose(&survey, &merge_edges(&survey), None, NOW.parse().unwrap());
+        assert_eq!(problems.iter().map(|problem| problem.code).collect::<Vec<_>>(), [expected]);
+    }
+}

@@ -275,7 +275,9 @@ fn format_missing_policy(namespace: &str, name: &str, existing: &[String]) -> St
     if existing.is_empty() {
         text.push_str("it has none; apply one, then create the pod again");
     } else {
-        let _ = write!(text, "use one of {}", existing[..existing.len().min(MAX_LISTED_NAMES)].join(", "));
+        let names = existing[..existing.len().min(MAX_LISTED_NAMES)].join(", ");
+        let _ =
+            write!(text, "apply it again if it was deleted, or correct the name; the namespace has {names}");
         append_omitted_count(&mut text, existing.len());
     }
     text

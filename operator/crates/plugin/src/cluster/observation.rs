@@ -81,7 +81,13 @@ impl Observation {
         );
         let mut workloads = self.note("opt-ins on workloads", annotated);
         workloads.extend(self.note("rejected pods", rejected));
-        let (policies, own_policies) = self.note(POLICIES, policies);
+        let (mut policies, own_policies) = self.note(POLICIES, policies);
+        if policies.iter().any(PolicyState::has_no_pods) {
+            let pinned = workloads::find_pinned(client, namespace).await;
+            for policy in &mut policies {
+                policy.is_pinned = pinned.contains(&(policy.namespace.clone(), policy.name.clone()));
+            }
+        }
         let namespaces = self.note("namespace labels", namespaces);
         self.objects = ClusterObjects { policies, namespaces, workloads, has_prediction: false };
         self.read_applied_policies(client, namespace, &own_policies).await;
@@ -257,7 +263,7 @@ fn policy_state(policy: &SidecarPolicy) -> PolicyState {
         changed_at: last_edit_time(&policy.metadata),
         pod_selector: policy.spec.pod_selector.clone(),
         status: policy.status.clone(),
-        parse_error: None,
+        ..PolicyState::default()
     }
 }
 

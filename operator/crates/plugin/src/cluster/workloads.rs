@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crds::names::annotations::INJECT;
+use crds::names::annotations::{INJECT, POLICY};
 use k8s_openapi::{api::core::v1::Event, jiff::Timestamp};
 use kube::{
     Api, Client, ResourceExt,
@@ -10,7 +10,7 @@ use kube::{
 };
 use operator_diagnosis::{
     diagnosis::{EVENT_REPORTER, PastProblem, Problem, WorkloadFault, past_problems},
-    listing::{list_all, scoped_api},
+    listing::{list_all, scoped_api, visit_all},
     traffic::{MeshSurvey, Peer},
 };
 use operator_injection::sidecar_report::{sanitize, sanitize_within};
@@ -85,6 +85,23 @@ pub(super) async fn find_annotated(
         }
     }
     Ok(faults)
+}
+
+/// Returns the namespace and name of each policy that a pod template names, including the earlier revisions of
+/// Deployments. A kind that the user may not list is left out.
+pub(super) async fn find_pinned(client: &Client, namespace: Option<&str>) -> BTreeSet<(String, String)> {
+    let mut pinned = BTreeSet::new();
+    for (group, kind) in
+        CONTROLLERS.map(|(group, kind, _)| (group, kind)).into_iter().chain([("batch", "CronJob")])
+    {
+        let add = |object: DynamicObject| {
+            let owner = object.data["spec"].get("jobTemplate").unwrap_or(&object.data);
+            let policy = owner["spec"]["template"]["metadata"]["annotations"][POLICY].as_str();
+            pinned.extend(object.namespace().zip(policy.map(str::to_owned)));
+        };
+        _ = visit_all(&controller_api(client, namespace, group, kind), ListParams::default(), add).await;
+    }
+    pinned
 }
 
 /// Lists the problems of the last hour that are not among the `current` ones.

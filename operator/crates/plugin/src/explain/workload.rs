@@ -1,15 +1,18 @@
 //! Explains the injection of a workload such as `deploy/web`: the decision for a new pod, and the recorded
 //! decision for each running pod.
 
-use std::io::{self, Write};
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
 
 use crds::names::annotations::INJECTED_POLICY;
 use k8s_openapi::api::core::v1::Pod;
-use kube::{Api, ResourceExt, api::ListParams, core::PartialObjectMeta};
+use kube::{Api, ResourceExt, api::ListParams};
 use operator_diagnosis::{
     diagnosis::Problem, errors::format_error_chain, listing::visit_all, traffic::SurveyedPod,
 };
-use operator_injection::prediction::Prediction;
+use operator_injection::prediction::{Prediction, names::pod_captured_hosts};
 use serde::Serialize;
 use serde_json::json;
 
@@ -39,6 +42,8 @@ pub(super) struct WorkloadExplanation {
     /// `None` if the object has no pod template.
     new_pod: Option<Prediction>,
     notes: Vec<String>,
+    /// The names that any of its pods captures.
+    captured: BTreeSet<String>,
     pods: Vec<PodDecision>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     problems: Vec<Problem>,
@@ -74,7 +79,10 @@ pub(super) async fn explain_workload(
     let notes = templates::find_misplaced_inject_keys(&object, &template_paths);
     let mut notes: Vec<String> = notes.into_iter().map(|note| note.text).collect();
     let mut pods = Vec::new();
-    let add_pod = |pod: PartialObjectMeta<Pod>| {
+    let mut captured = BTreeSet::new();
+    let add_pod = |pod: Pod| {
+        let hosts = pod_captured_hosts(&pod);
+        captured.extend(hosts.by_hosts_file.into_iter().chain(hosts.by_redirect_rule));
         let policy = pod.annotations().get(INJECTED_POLICY).cloned();
         pods.push(PodDecision {
             name: pod.name_any(),
@@ -99,6 +107,7 @@ pub(super) async fn explain_workload(
         name: target.name.to_owned(),
         new_pod,
         notes,
+        captured,
         pods,
     })
 }
@@ -111,6 +120,13 @@ impl Printable for WorkloadExplanation {
         }
         for note in &self.notes {
             writeln!(out, "  note:       {note}")?;
+        }
+        if !self.captured.is_empty() {
+            writeln!(
+                out,
+                "  captured:   {}",
+                Vec::from_iter(self.captured.iter().map(String::as_str)).join(", ")
+            )?;
         }
         for pod in self.pods.iter().take(MAX_LISTED_PODS) {
             writeln!(out, "  pod {}:  {}", pod.name, pod.decision)?;

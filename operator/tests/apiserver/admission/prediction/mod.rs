@@ -207,3 +207,50 @@ async fn kubectl_warns_about_removed_rule() -> Result<()> {
     let warning = "Deployment web: the mesh would deny calls that it now admits, such as from shop/front";
     wait_for_warning(ns, "apply", &edited, warning).await
 }
+
+#[tokio::test]
+async fn pods_of_namespace_that_opted_out_are_not_said_to_be_rejected() -> Result<()> {
+    let ns = &test_namespace("opted-out").await?;
+    ns.enable_injection().await?;
+    let store = policy("web", json!({"kv": {}}));
+    apply(ns, &store).await?;
+    let mut pod = replica("first");
+    pod["metadata"]["annotations"] = json!({});
+    eventually(WAIT_TIMEOUT, "the namespace opts in", async || {
+        let created =
+            ns.kubectl(&["create", "--dry-run=server", "-o", "json", "-f", "-"], &pod.to_string()).await?;
+        Ok(created.stdout.contains("injected-policy").then_some(()))
+    })
+    .await?;
+    ns.apply(&[pod]).await?;
+    ns.kubectl(&["label", "namespace", &ns.name, "sidecar.io/inject-"], "").await?.require_success()?;
+    wait_for_warning(ns, "delete", &store, "new pods would start without a sidecar: they do not opt in").await
+}
+
+#[tokio::test]
+async fn pinned_version_needs_no_pods() -> Result<()> {
+    let ns = &test_namespace("pinned").await?;
+    let mut template = template();
+    template["metadata"]["annotations"]["sidecar.io/policy"] = json!("v1");
+    let spec = json!({"replicas": 0, "selector": {"matchLabels": {"app": "web"}}, "template": template});
+    ns.apply(&[
+        json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": "web-1"}, "spec": spec}),
+    ])
+    .await?;
+    for name in ["v1", "v2"] {
+        apply(ns, &policy(name, json!({"kv": {}, "podSelector": {"matchLabels": {"pinned": "only"}}})))
+            .await?;
+        ns.wait_for_condition(name, "Effective", "False").await?;
+    }
+    let output = wait_for_check(ns, &["/v2 needs attention"]).await?.stdout;
+    ensure!(!output.contains("/v1 needs attention"), "{output}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn workload_is_explained_with_its_captured_names() -> Result<()> {
+    let ns = &deploy("explained", json!({"http": [capture("backend")]})).await?;
+    let output = ns.cluster.plugin(&["explain", "deploy/web", "-n", &ns.name]).await?.stdout;
+    ensure!(output.contains(&format!("captured:   backend.{}.svc.cluster.local:80", ns.name)), "{output}");
+    Ok(())
+}

@@ -62,7 +62,12 @@ fn named_policy_ignores_selector() {
     };
     assert_eq!(selected_name(&policies, &[], Some("typo")).unwrap_err(), missing);
     let message = denial_message(&pod(&[("sidecar.io/policy", "typo")]), &policies, NATIVE);
-    assert!(message.contains("\"typo\"") && message.contains("use one of any, data"), "{message}");
+    assert!(
+        message.contains("\"typo\"")
+            && message.contains("apply it again")
+            && message.ends_with("has any, data"),
+        "{message}"
+    );
 }
 
 #[test]
