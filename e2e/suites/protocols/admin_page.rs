@@ -16,7 +16,16 @@ fn admin_page_updates_live_in_browser() -> Result<()> {
 
 #[test]
 fn dashboard_graph_is_readable_with_50_workloads() -> Result<()> {
-    let script = repo_root().join("e2e/suites/protocols/service_graph.py");
+    check_dashboard("service_graph.py")
+}
+
+#[test]
+fn dashboard_follows_workload_through_outage() -> Result<()> {
+    check_dashboard("dashboard_outage.py")
+}
+
+fn check_dashboard(script: &str) -> Result<()> {
+    let script = repo_root().join("e2e/suites/protocols").join(script);
     let output = run_python(&script, &[&built_binary_path("operator")?.to_string_lossy()])?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())

@@ -52,7 +52,7 @@ def check_parts(page: Page) -> None:
         ("Backends", "Backends", r"frontend\ts3\t.*storage-\S+\tup"),
         ("TCP and UDP", "TCP and UDP listeners", r"checkout\tdb\tTCP\t1\t"),
         ("Cache", "Caches", r"frontend\ts3\t[1-9][\d.]+%\t.*[KM]iB"),
-        ("Store", "Members of the key-value store", r"db-\S+\tshop\tin sync\t\d of 6"),
+        ("Store", "Members of the key-value store", r"db-\S+\tshop\tin sync\t[1-6]\t"),
     ]:
         page.click("#tabs a", tab)
         page.expect_row(table, row)

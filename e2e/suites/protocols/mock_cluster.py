@@ -5,7 +5,7 @@ import json
 import threading
 import time
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 MARKUP = "<img src=x onerror=alert(1)>\u202e"
@@ -144,9 +144,16 @@ def respond(path: str) -> object:
     return None
 
 
+class Server(ThreadingHTTPServer):
+    request_queue_size = 128
+    respond: Callable[[str], object]
+
+
 class Handler(BaseHTTPRequestHandler):
+    server: Server
+
     def do_GET(self) -> None:
-        body = respond(self.path.split("?")[0])
+        body = self.server.respond(self.path.split("?")[0])
         self.send_response(404 if body is None else 200)
         self.end_headers()
         self.wfile.write((body if isinstance(body, str) else json.dumps(body)).encode())
@@ -155,13 +162,10 @@ class Handler(BaseHTTPRequestHandler):
         """Keeps the requests out of the test's output."""
 
 
-class Server(ThreadingHTTPServer):
-    request_queue_size = 128
-
-
 @contextlib.contextmanager
-def api_server() -> Iterator[str]:
+def api_server(responder: Callable[[str], object] = respond) -> Iterator[str]:
     with Server(("127.0.0.1", 0), Handler) as server:
+        server.respond = responder
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}"
         server.shutdown()

@@ -132,6 +132,9 @@ impl Graph {
     }
 
     fn add_workloads(&mut self, survey: &MeshSurvey, metrics: &PodMetrics) {
+        for (service, workload) in &survey.idle_workloads {
+            self.add_node(workload).1.services.insert(service.clone());
+        }
         for pod in &survey.pods {
             let (_, node) = self.add_node(&pod.workload);
             node.services.extend(survey.pod_services(pod).map(|(name, _)| name.to_owned()));
@@ -191,8 +194,11 @@ impl Graph {
     /// Returns the node of a Service's only workload if that is already shown, or else adds one for the Service.
     fn add_service(&mut self, survey: &MeshSurvey, service: &str) -> String {
         let pods = survey.service_pods(service);
+        let idle =
+            survey.idle_workloads.iter().filter(|(name, _)| name == service).map(|(_, workload)| workload);
+        let workloads = pods.iter().map(|pod| &pod.workload).chain(idle);
         let mut members: BTreeSet<_> =
-            pods.iter().map(|pod| pod.workload.display_name(Some(&self.namespace))).collect();
+            workloads.map(|workload| workload.display_name(Some(&self.namespace))).collect();
         if members.len() == 1
             && let Some(id) = members.first()
             && let Some(node) = self.nodes.get_mut(id)

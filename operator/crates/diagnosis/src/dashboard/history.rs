@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde::Serialize;
 
-use super::Snapshot;
+use super::{Snapshot, traffic::Traffic};
 
 const RETENTION_SECONDS: i64 = 15 * 60;
 const MAX_NODES: usize = 500;
@@ -26,12 +26,15 @@ impl History {
     /// Records the calls that each node serves or, if it serves none, makes.
     pub(super) fn record(&mut self, snapshot: &Snapshot) {
         let time = snapshot.time;
-        self.by_node.retain(|id, points| {
+        self.by_node.retain(|_, points| {
             points.retain(|point| time - point.time <= RETENTION_SECONDS && point.time < time);
-            snapshot.graph.nodes.contains_key(id)
+            !points.is_empty()
         });
         for (id, node) in &snapshot.graph.nodes {
-            let Some(traffic) = node.inbound.or(node.outbound) else { continue };
+            // A node that has lost its calls drops to zero.
+            let idle =
+                self.by_node.contains_key(id).then(|| Traffic { rate: Some(0.0), ..Traffic::default() });
+            let Some(traffic) = node.inbound.or(node.outbound).or(idle) else { continue };
             if self.by_node.len() < MAX_NODES || self.by_node.contains_key(id) {
                 let [rate, success, p99] = [traffic.rate, traffic.success(), traffic.p99]
                     .map(|value| value.map(|value| value as f32));

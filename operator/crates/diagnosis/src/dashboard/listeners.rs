@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use top_view::{BackendState, ListenerProtocol, ListenerReport, SiteState, TrafficStats};
 
-use super::traffic::{Traffic, increase};
+use super::traffic::Traffic;
 
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -44,8 +44,6 @@ struct RouteSummary {
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct CacheSummary {
-    recent_hits: f64,
-    recent_misses: f64,
     /// The totals count from the start of each sidecar.
     hits: f64,
     misses: f64,
@@ -64,8 +62,6 @@ impl ListenerSummary {
         self.received_per_second += report.traffic.received_bytes.per_second.unwrap_or_default();
         if let Some(cache) = &report.cache {
             let sum = self.cache.get_or_insert_default();
-            sum.recent_hits += increase(cache.hits, seconds);
-            sum.recent_misses += increase(cache.misses, seconds);
             sum.hits += cache.hits.total as f64;
             sum.misses += cache.misses.total as f64;
             sum.saved_bytes += cache.bytes.total as f64;

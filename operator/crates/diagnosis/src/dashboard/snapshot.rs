@@ -1,5 +1,6 @@
 //! The data that the page receives for a namespace.
 
+use crds::policy::CapturedName;
 use k8s_openapi::jiff::Timestamp;
 use serde::Serialize;
 
@@ -23,9 +24,12 @@ pub struct Snapshot {
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct PlacedProblem {
     /// The node that has the problem, if any.
     node: Option<String>,
+    /// Whether the subject is a Service that a policy's listener captures, which then counts its calls.
+    is_captured: bool,
     #[serde(flatten)]
     problem: Problem,
 }
@@ -48,7 +52,11 @@ impl Snapshot {
                     .caller
                     .map(|caller| caller.trim_start_matches(&format!("{namespace}/")).to_owned());
             }
-            PlacedProblem { node: graph.find_node(&problem), problem }
+            let policies = survey.policies.get(namespace).into_iter().flatten();
+            let is_captured = policies.flat_map(|policy| policy.spec.capturing_listeners()).any(|listener| {
+                matches!(listener.name, CapturedName::Service(service) if problem.subject == format!("svc/{}", service.name))
+            });
+            PlacedProblem { node: graph.find_node(&problem), is_captured, problem }
         });
         let sampled = survey.pods.iter().filter(|pod| pod.namespace() == namespace && pod.is_sampled());
         Self {

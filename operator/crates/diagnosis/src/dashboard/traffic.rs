@@ -114,6 +114,6 @@ impl Traffic {
 }
 
 /// Returns how much a counter grew during a report of `seconds`.
-pub(super) fn increase(counter: CounterStats, seconds: f64) -> f64 {
+fn increase(counter: CounterStats, seconds: f64) -> f64 {
     (counter.per_second.unwrap_or_default() * seconds).round()
 }

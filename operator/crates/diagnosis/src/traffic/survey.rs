@@ -28,7 +28,7 @@ use operator_injection::{
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::SurveyedPod;
+use super::{Peer, SurveyedPod};
 use crate::listing::{scoped_api, visit_all};
 
 pub const OUT_OF_TIME: &str = "the other pods used up the time limit";
@@ -51,6 +51,8 @@ pub struct MeshSurvey {
     pub exposed_services: BTreeMap<String, &'static str>,
     /// The Services without a usable endpoint. The caller's kernel refuses their calls, so nobody counts them.
     pub empty_services: BTreeSet<String>,
+    /// The workloads without pods, each with the Service that would select them.
+    pub idle_workloads: Vec<(String, Peer)>,
     /// The Services for which kube-proxy prefers endpoints in the caller's zone.
     pub zonal_services: BTreeSet<String>,
     /// The policies of each namespace, including the cluster policies that select it.

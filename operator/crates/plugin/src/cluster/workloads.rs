@@ -15,6 +15,8 @@ use operator_diagnosis::{
 };
 use operator_injection::sidecar_report::{sanitize, sanitize_within};
 
+use crate::manifests::values::string_map;
+
 /// The group and kind of each controller, and its prefix in a workload's name.
 const CONTROLLERS: [(&str, &str, &str); 5] = [
     ("apps", "Deployment", "deploy"),
@@ -85,6 +87,29 @@ pub(super) async fn find_annotated(
         }
     }
     Ok(faults)
+}
+
+/// Finds the workloads that are scaled to zero behind the Services without pods, as far as the user may list them.
+pub(crate) async fn find_idle(client: &Client, namespace: &str, survey: &MeshSurvey) -> Vec<(String, Peer)> {
+    let mut services: Vec<_> = survey.services_in(namespace).collect();
+    services.retain(|(name, info)| !info.selector.is_empty() && survey.service_pods(name).is_empty());
+    let mut idle = Vec::new();
+    for kind in ["Deployment", "StatefulSet"].into_iter().filter(|_| !services.is_empty()) {
+        let add = |object: DynamicObject| {
+            let labels = string_map(&object.data["spec"]["template"]["metadata"]["labels"]);
+            let selecting = services.iter().filter(|(_, info)| info.selects(&labels));
+            idle.extend(
+                selecting.map(|(name, _)| ((*name).to_owned(), to_peer(namespace, kind, &object.name_any()))),
+            );
+        };
+        _ = visit_all(
+            &controller_api(client, Some(namespace), "apps", kind),
+            ListParams::default().match_any(),
+            add,
+        )
+        .await;
+    }
+    idle
 }
 
 /// Returns the namespace and name of each policy that a pod template names, including the earlier revisions of

@@ -23,7 +23,7 @@ use crate::cluster::{
     injected_pods::visit_unfinished_pods,
     observation::{Observation, SERVICES},
     pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
-    workloads::list_past_problems,
+    workloads::{find_idle, list_past_problems},
 };
 
 /// Time allowed for listing objects, and again for querying the sidecars.
@@ -73,6 +73,8 @@ impl DashboardSource for ClusterSource {
                     .map_err(|_| "the API server did not respond in time: check your connection".to_owned())?
                     .map_err(|error| describe_list_error(namespace, &error))?;
             observation.take_error(SERVICES).map_err(|error| describe_list_error(namespace, &error))?;
+            let idle = timeout(TIME_LIMIT, find_idle(&self.client, namespace, &observation.survey)).await;
+            observation.survey.idle_workloads = idle.unwrap_or_default();
             observation.query_sidecars(&self.client, |_| true, TIME_LIMIT).await;
             let metrics = self.scrape_sidecars(namespace, &observation.survey).await;
             let edges = fold_edges(&merge_edges(&observation.survey));

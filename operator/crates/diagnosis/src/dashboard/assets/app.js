@@ -18,13 +18,15 @@ import {
   renderWorkloads,
   sortTable,
 } from './tables.js';
-import { syncTap, tapOptions } from './tap.js';
+import { pauseTap, syncTap } from './tap.js';
 
 const POLL_MILLIS = 5000;
 /** The figures cover a minute, so this keeps the history complete while the page is hidden. */
 const HIDDEN_POLL_MILLIS = 60_000;
 const RETRY_MILLIS = 2000;
 const TIMEOUT_MILLIS = 60_000;
+/** The page says so if it has waited this long for an answer. */
+const STALE_MILLIS = 4000;
 const CONTEXT_TTL_MILLIS = 300_000;
 /** These problems make calls fail that no edge has. */
 const UNCOUNTED_CODES = ['NoEndpoints', 'OutOfMemory', 'SidecarCrashing', 'StoreFull'];
@@ -32,6 +34,7 @@ const MAX_CHIPS = 4;
 
 const NO_WORKLOADS =
   'No workloads were found. Choose another namespace, or add `mesh: {}` to a policy and send some traffic.';
+const NO_PODS = 'This namespace has no pods, or does not exist. Check its name.';
 const TABS = [
   { id: 'graph', title: 'Graph', empty: NO_WORKLOADS },
   { id: 'problems', title: 'Problems', empty: 'No problems were found.', render: renderProblemsTab },
@@ -82,10 +85,16 @@ async function restartPolling() {
   polling = new AbortController();
   const { signal } = polling;
   while (!signal.aborted) {
+    const staleTimer = setTimeout(() => {
+      if (signal.aborted || !state.snapshot) return;
+      state.error ??= 'the dashboard or the cluster is slow to respond';
+      render();
+    }, STALE_MILLIS);
     const error = await refresh(signal).then(
       () => null,
       ({ message }) => message,
     );
+    clearTimeout(staleTimer);
     if (signal.aborted) return;
     state.error = error;
     render();
@@ -181,7 +190,7 @@ function renderSummary({ nodes, links, problems, pastProblems }) {
   const figure = (value, caption) => html('span', { class: 'figure' }, html('strong', {}, value), ` ${caption}`);
   const calls = sum(links, link => link.traffic.calls);
   const success = sum(links, link => link.traffic.outcomes.success) / calls;
-  const hasUncountedFailures = problems.some(({ code }) => UNCOUNTED_CODES.includes(code));
+  const hasUncountedFailures = problems.some(({ code, isCaptured }) => UNCOUNTED_CODES.includes(code) && !isCaptured);
   const isFailing = links.some(link => link.traffic.isFailing);
   const caches = listenersOf([...nodes.values()]).flatMap(listener => listener.cache ?? []);
   const reads = sum(caches, cache => cache.hits + cache.misses);
@@ -218,7 +227,7 @@ function renderSummary({ nodes, links, problems, pastProblems }) {
 
 function renderPanel() {
   const { context, snapshot, view } = state;
-  syncTap(snapshot && context.hasDetails ? view : {}, renderPanel);
+  syncTap(snapshot && context.hasDetails ? view : {}, snapshot, renderPanel);
   update(
     byId('detail'),
     snapshot && view.node ? renderDetail(view, snapshot, state.history, context.hasDetails) : null,
@@ -238,9 +247,14 @@ function renderMain(tab) {
   if (!snapshot) {
     update(byId('content'), renderEmpty(error ? 'This namespace could not be read.' : 'Reading the sidecars…'));
   } else if (byId('canvas').hidden) {
+    // These tabs have nothing but the sidecars' reports.
+    const silences = snapshot.problems.filter(({ code }) => code === 'NoReport' && DETAIL_TABS.includes(tab));
+    let empty = silences.length ? 'No sidecar has reported this.' : tab.empty;
+    if (snapshot.nodes.size === 0 && state.context.hasDetails) empty = NO_PODS;
     update(
       byId('content'),
-      tab.render?.(nodes, snapshot) ?? renderEmpty(search ? 'Nothing matches the search.' : tab.empty),
+      renderProblems(silences, snapshot),
+      tab.render?.(nodes, snapshot) ?? renderEmpty(search ? 'Nothing matches the search.' : empty),
     );
   } else {
     update(byId('content'));
@@ -280,7 +294,8 @@ addEventListener('change', ({ target }) => {
   if (target.id === 'namespace') {
     location.hash = linkTo({ namespace: target.value.trim(), node: null, tap: null });
   } else if (target.closest('#tap')) {
-    tapOptions[target.name] = target.type === 'checkbox' ? target.checked : target.value;
+    if (target.name === 'paused') pauseTap(target.checked);
+    else location.hash = linkTo({ [target.name]: target.type === 'checkbox' ? target.checked && 'on' : target.value });
     renderPanel();
   }
 });

@@ -31,8 +31,12 @@ export function renderDetail(view, snapshot, history, hasDetails) {
     html('span', { class: 'faint' }, view.node),
     html('a', { class: 'close', href: linkToNode(null), 'aria-label': 'Close' }, '×'),
   );
-  if (!node) return [title, html('p', { class: 'faint' }, 'This workload has no pods and no recent calls.')];
-  const canTap = hasDetails && (node.members.length > 0 || node.pods.some(pod => pod.policy));
+  const hasTap = hasDetails && Boolean(view.tap);
+  if (!node) {
+    const absence = html('p', { class: 'faint' }, 'This workload has no pods and no recent calls.');
+    return [title, absence, hasTap ? renderTap(view, snapshot) : renderHistory({}, history)];
+  }
+  const canTap = hasTap || (hasDetails && (node.members.length > 0 || node.pods.some(pod => pod.policy)));
   return [
     title,
     canTap &&
@@ -42,7 +46,7 @@ export function renderDetail(view, snapshot, history, hasDetails) {
         html('a', { href: linkTo({ tap: null }), 'aria-current': !view.tap }, 'Overview'),
         html('a', { href: linkTo({ tap: 'on' }), 'aria-current': Boolean(view.tap) }, 'Live tap'),
       ),
-    canTap && view.tap ? renderTap(snapshot) : renderOverview(node, snapshot, history, canTap),
+    hasTap ? renderTap(view, snapshot) : renderOverview(node, snapshot, history, canTap),
     !hasDetails &&
       html(
         'p',
@@ -152,7 +156,7 @@ function renderRoutes(node, nodes) {
 
 function renderHistory(node, history) {
   const traffic = node.inbound ?? node.outbound;
-  if (!traffic) return null;
+  if (!traffic && history.length === 0) return null;
   const since = history[0] && new Date(history[0].time * 1000).toLocaleTimeString([], { timeStyle: 'short' });
   return html(
     'section',
@@ -160,15 +164,15 @@ function renderHistory(node, history) {
     html(
       'h3',
       {},
-      node.inbound ? 'Calls served' : 'Calls made',
+      traffic ? `Calls ${node.inbound ? 'served' : 'made'}` : 'Earlier calls',
       since && html('span', { class: 'faint' }, ` since ${since}`),
     ),
     html(
       'div',
       { class: 'charts' },
-      renderChart('Rate', traffic.rate, history, 'rate', formatRate),
-      renderChart(traffic.hasRequests ? 'Success' : 'Opened', successOf(traffic), history, 'success', formatShare),
-      renderChart('p99 latency', traffic.p99, history, 'p99', formatLatency),
+      renderChart('Rate', traffic?.rate, history, 'rate', formatRate),
+      renderChart(traffic?.hasRequests === false ? 'Opened' : 'Success', successOf(traffic), history, 'success', formatShare),
+      renderChart('p99 latency', traffic?.p99, history, 'p99', formatLatency),
     ),
   );
 }

@@ -191,7 +191,8 @@ function placeLabels(edges, { centers, nodeSize }) {
 }
 
 function describeTraffic(traffic) {
-  const volume = traffic.rate == null ? `${formatCount(traffic.open)} open` : formatRate(traffic.rate);
+  const connections = traffic.calls > 0 ? `${formatCount(traffic.calls)}/min` : `${formatCount(traffic.open)} open`;
+  const volume = traffic.rate == null ? connections : formatRate(traffic.rate);
   const cause = traffic.isFailing && errorsOf(traffic)[0]?.[0];
   const last = cause || (traffic.p99 != null && formatLatency(traffic.p99));
   return [volume, traffic.calls > 0 && formatSuccess(successOf(traffic), traffic.hasRequests), last].filter(Boolean);

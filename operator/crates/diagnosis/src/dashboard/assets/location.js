@@ -1,6 +1,6 @@
 // Keeps the current view in the URL's fragment, so that links, reloads and the back button work.
 
-/** Returns the `namespace`, `tab`, `node` and `tap` of the current view. Each can be missing. */
+/** Returns the `namespace`, `tab`, `node`, `tap`, and the tap's `path` and `errors` of the current view. Each can be missing. */
 export const currentView = () => Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
 
 /** Returns a link to the current view with some changes. */
@@ -9,4 +9,4 @@ export function linkTo(changes) {
   return `#${new URLSearchParams(entries)}`;
 }
 
-export const linkToNode = node => linkTo({ node, tap: null });
+export const linkToNode = node => linkTo({ node, tap: null, path: null, errors: null });

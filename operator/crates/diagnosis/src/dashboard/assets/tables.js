@@ -18,6 +18,7 @@ import {
 import { linkToNode } from './location.js';
 
 const MAX_ROWS = 500;
+const UNNAMED_SITES = ['all', 'main'];
 
 /** The column and direction that the user chose, by table. */
 const sortOrders = new Map();
@@ -186,6 +187,18 @@ export function renderWorkloads(nodes) {
   );
 }
 
+/** Returns a row for each listener that fails without backends, and for each of the nodes' Services without endpoints. */
+function missingBackends(nodes) {
+  const listeners = listenersOf(nodes).filter(({ backends, traffic }) => traffic.isFailing && !Object.keys(backends).length);
+  const services = nodes.flatMap(node =>
+    node.problems.filter(({ code }) => code === 'NoEndpoints').map(({ subject }) => ({ node, address: subject })),
+  );
+  return [
+    ...listeners.map(listener => ({ listener, node: listener.node, traffic: listener.traffic, absence: 'no backends' })),
+    ...services.map(service => ({ ...service, absence: 'no endpoints' })),
+  ];
+}
+
 export function renderBackends(nodes) {
   const rows = listenersOf(nodes).flatMap(listener =>
     Object.entries(listener.backends).map(([address, backend]) => ({
@@ -195,20 +208,21 @@ export function renderBackends(nodes) {
       node: listener.node,
     })),
   );
-  const healthOf = ({ down, observers, isStandby, isChecked, traffic }) => {
+  const healthOf = ({ down, observers, isStandby, isChecked, traffic, absence }) => {
+    if (absence) return ['error', absence];
     if (down > 0) return ['error', down === observers ? 'down' : `down for ${down} of ${observers} pods`];
     if (!isChecked && traffic.calls + traffic.open <= traffic.failures) return ['idle', 'not checked'];
     return ['good', isStandby ? 'standby' : 'up'];
   };
-  const hasSites = ({ listener, site }) => Object.values(listener.backends).some(other => other.site !== site);
   const shown = dropUnusedCopies(rows, row => [row.listener.id, row.address, row.down > 0].join(' '));
   return renderTable(
     'Backends',
-    shown.sort((left, right) => right.down - left.down),
+    [...missingBackends(nodes), ...shown.sort((left, right) => right.down - left.down)],
     [
       workloadColumn(nodes),
-      textColumn('Listener', row => row.listener.name),
-      textColumn('Site', row => (hasSites(row) ? row.site : null)),
+      textColumn('Listener', row => row.listener?.name),
+      // A site without backends is not reported, so after a failover the standby is the only one.
+      textColumn('Site', row => (UNNAMED_SITES.includes(row.site) ? null : row.site)),
       textColumn('Backend', row => row.pod ?? row.address),
       textColumn(
         'Health',
@@ -262,11 +276,7 @@ export function renderCaches(nodes) {
     [
       workloadColumn(nodes),
       textColumn('Listener', row => row.name),
-      numberColumn(
-        'Hit rate',
-        ({ cache }) => share(cache.recentHits, cache.recentMisses) ?? share(cache.hits, cache.misses),
-        renderMeter,
-      ),
+      numberColumn('Hit rate', ({ cache }) => share(cache.hits, cache.misses), renderMeter),
       numberColumn('Hits', row => row.cache.hits),
       numberColumn('Misses', row => row.cache.misses),
       numberColumn('Bytes saved', row => row.cache.savedBytes, formatBytes),
@@ -291,11 +301,8 @@ export function renderStores(nodes) {
       row => stateOf(row)[1],
       (_, row) => renderStatus(...stateOf(row)),
     ),
-    numberColumn(
-      'Peers',
-      row => row.connectedPeers,
-      (count, row) => `${count} of ${row.peers}`,
-    ),
+    // A member of a large store connects to only some of the others.
+    numberColumn('Connected peers', row => row.connectedPeers),
     numberColumn('Keys', row => row.keys),
     numberColumn(
       'Used',

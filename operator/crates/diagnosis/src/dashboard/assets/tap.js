@@ -8,28 +8,37 @@ const MAX_REQUESTS = 100;
 const MAX_NOTICES = 3;
 const RETRY_MILLIS = 3000;
 
-/** The form's fields. */
-export const tapOptions = { path: '', errors: false, paused: false };
 let session = { requests: [], paths: [], notices: [] };
 
-/** Starts, keeps or stops the tap, so that it runs only while the view shows it. */
-export function syncTap({ namespace, node, tap }, onChange) {
-  const { path, errors, paused } = tapOptions;
-  const query = tap && node ? String(new URLSearchParams({ namespace, node, path, errors: errors ? 'on' : '' })) : null;
+/** Freezes the tables. The tap goes on, so that its totals have no gap. */
+export function pauseTap(isPaused) {
+  session.frozen = isPaused ? { requests: session.requests, paths: session.paths } : null;
+}
+
+/** Starts, keeps or stops the tap, so that it runs only while the view shows it, and in the workload's current pods. */
+export function syncTap({ namespace, node, tap, path = '', errors = '' }, snapshot, onChange) {
+  const query = tap && node ? String(new URLSearchParams({ namespace, node, path, errors })) : null;
   if (query !== session.query) {
     session.controller?.abort();
     session = { query, requests: [], paths: [], notices: [] };
   }
-  if (paused || document.hidden) {
-    session.controller?.abort();
-    session.controller = null;
-  } else if (query && !session.controller) {
+  const targets = query && !document.hidden ? describeTargets(snapshot.nodes, node) : '';
+  if (targets === session.targets) return;
+  session.controller?.abort();
+  Object.assign(session, { targets, paths: [], notices: [], state: 'Waiting for a pod with a sidecar…' });
+  if (targets) {
     session.controller = new AbortController();
     follow(session, session.controller.signal, onChange);
   }
 }
 
-/** Reconnects after a network error, or when the pods have been replaced. A refusal is not retried. */
+/** Returns a text that changes whenever a pod that can be tapped comes, goes, restarts or becomes ready. */
+function describeTargets(nodes, id) {
+  const pods = [id, ...(nodes.get(id)?.members ?? [])].flatMap(member => nodes.get(member)?.pods ?? []);
+  return String(pods.filter(pod => pod.policy).map(pod => [pod.name, pod.isReady, pod.restarts]));
+}
+
+/** Reconnects after a network error, or when the pods have ended. A refusal is retried only once the pods change. */
 async function follow(tap, signal, onChange) {
   while (!signal.aborted) {
     Object.assign(tap, { state: 'Connecting…', pods: new Set(), notices: [] });
@@ -37,14 +46,14 @@ async function follow(tap, signal, onChange) {
       const response = await fetch(`api/tap?${tap.query}`, { method: 'POST', signal });
       if (response.ok) await readMessages(response, message => record(tap, message, onChange));
       else tap.notices = [await response.text()];
-      if (tap.pods.size === 0) {
-        tap.state = 'The tap did not start. It needs a running sidecar, and permission to create pods/exec.';
+      if (response.ok && tap.notices.some(notice => /forbidden/i.test(notice))) {
+        tap.state = 'The tap did not start. It needs permission to create pods/exec.';
         return onChange();
       }
     } catch {
       if (signal.aborted) return;
     }
-    tap.state = 'Reconnecting…';
+    Object.assign(tap, { state: 'Reconnecting…', paths: [] });
     onChange();
     await new Promise(resolve => setTimeout(resolve, RETRY_MILLIS));
   }
@@ -74,9 +83,10 @@ function record(tap, { pod, request, notice, paths }, onChange) {
   }
 }
 
-export function renderTap(snapshot) {
-  const checkbox = (name, text) =>
-    html('label', {}, html('input', { type: 'checkbox', name, checked: tapOptions[name] }), text);
+export function renderTap({ path, errors }, snapshot) {
+  const { paths, requests } = session.frozen ?? session;
+  const checkbox = (name, checked, text) =>
+    html('label', {}, html('input', { type: 'checkbox', name, checked: Boolean(checked) }), text);
   const local = name => String(name).replace('mesh:', '').replace(`${snapshot.namespace}/`, '');
   const requestColumn = textColumn(
     'Request',
@@ -85,24 +95,25 @@ export function renderTap(snapshot) {
   );
   return html(
     'div',
-    { id: 'tap' },
+    // Another session needs new fields, because a field that the user has changed ignores its attributes.
+    { id: 'tap', 'data-id': session.query },
     html(
       'div',
       { class: 'controls' },
-      html('input', { name: 'path', value: tapOptions.path, placeholder: 'Path prefix', 'aria-label': 'Path prefix' }),
-      checkbox('errors', 'Errors only'),
-      checkbox('paused', 'Pause'),
-      html('span', { class: 'faint', role: 'status' }, tapOptions.paused ? 'Paused' : session.state),
+      html('input', { name: 'path', value: path, placeholder: 'Path prefix', 'aria-label': 'Path prefix' }),
+      checkbox('errors', errors, 'Errors only'),
+      checkbox('paused', session.frozen, 'Pause'),
+      html('span', { class: 'faint', role: 'status' }, session.frozen ? 'Paused' : session.state),
     ),
     session.notices.map(notice => html('p', { class: 'warning' }, notice)),
-    renderTable('Busiest paths', session.paths, [
+    renderTable('Busiest paths', paths, [
       textColumn('To', row => local(row.to)),
       requestColumn,
       numberColumn('Rate', row => row.requestsPerSecond, formatRate),
       numberColumn('Success', row => row.successRate, (share, row) => renderSuccess(share, row.failures > 0)),
       numberColumn('p99', row => row.p99Seconds, formatLatency),
     ]),
-    renderTable('Requests', session.requests, [
+    renderTable('Requests', requests, [
       textColumn(
         'Time',
         row => row.time,
