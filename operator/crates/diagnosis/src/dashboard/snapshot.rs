@@ -1,11 +1,12 @@
 //! The data that the page receives for a namespace.
 
+use crds::policy::CapturedName;
 use k8s_openapi::jiff::Timestamp;
 use serde::Serialize;
 
 use super::graph::{Graph, PodMetrics};
 use crate::{
-    diagnosis::Problem,
+    diagnosis::{PastProblem, Problem},
     traffic::{MeshEdge, MeshSurvey},
 };
 
@@ -17,14 +18,18 @@ pub struct Snapshot {
     #[serde(flatten)]
     pub graph: Graph,
     problems: Vec<PlacedProblem>,
+    pub past_problems: Vec<PastProblem>,
     /// The number of pods that can only sample their plaintext connections.
     sampled_pods: usize,
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct PlacedProblem {
     /// The node that has the problem, if any.
     node: Option<String>,
+    /// Whether the subject is a Service that a policy's listener captures, which then counts its calls.
+    is_captured: bool,
     #[serde(flatten)]
     problem: Problem,
 }
@@ -39,10 +44,7 @@ impl Snapshot {
         problems: &[Problem],
     ) -> Self {
         let graph = Graph::build(namespace, survey, edges, metrics);
-        let problems = problems.iter().filter(|problem| {
-            problem.namespace == namespace
-                || problem.workloads.iter().any(|workload| workload.namespace == namespace)
-        });
+        let problems = problems.iter().filter(|problem| problem.affects_namespace(namespace));
         let problems = problems.map(|problem| {
             let mut problem = problem.clone();
             if problem.namespace != namespace {
@@ -50,12 +52,17 @@ impl Snapshot {
                     .caller
                     .map(|caller| caller.trim_start_matches(&format!("{namespace}/")).to_owned());
             }
-            PlacedProblem { node: graph.find_node(&problem), problem }
+            let policies = survey.policies.get(namespace).into_iter().flatten();
+            let is_captured = policies.flat_map(|policy| policy.spec.capturing_listeners()).any(|listener| {
+                matches!(listener.name, CapturedName::Service(service) if problem.subject == format!("svc/{}", service.name))
+            });
+            PlacedProblem { node: graph.find_node(&problem), is_captured, problem }
         });
         let sampled = survey.pods.iter().filter(|pod| pod.namespace() == namespace && pod.is_sampled());
         Self {
             time: Timestamp::now().as_second(),
             problems: problems.collect(),
+            past_problems: Vec::new(),
             graph,
             sampled_pods: sampled.count(),
         }

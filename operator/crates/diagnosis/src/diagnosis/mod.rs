@@ -2,6 +2,7 @@
 //! adds what only the cluster's objects reveal. Commands and the dashboard only select and print. Does no I/O.
 
 mod calls;
+mod events;
 mod mesh;
 mod pods;
 mod policies;
@@ -15,8 +16,9 @@ use std::cmp::Reverse;
 use k8s_openapi::jiff::Timestamp;
 
 pub use self::{
+    events::{EVENT_REPORTER, PastProblem, past_problems},
     pods::{NamespaceLabels, WorkloadFault},
-    policies::PolicyState,
+    policies::{NO_MATCHING_PODS_REASON, PolicyState},
     problem::{Problem, format_names},
 };
 use crate::traffic::{MeshEdge, MeshSurvey};
@@ -47,6 +49,7 @@ pub fn diagnose(
     problems.extend(mesh::check_services(survey, edges));
     problems.extend(pods::check_reports(survey, objects.is_some(), now));
     let mut reported = reported::group_problems(survey, now);
+    reported.retain(|group| !mesh::explains_misses(survey, &problems, group));
     if let Some(objects) = objects {
         problems.extend(pods::check_pods(survey, objects, now));
         problems.extend(policies::check_policies(survey, objects));

@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crds::names::annotations::INJECT;
-use k8s_openapi::api::core::v1::Event;
+use crds::names::annotations::{INJECT, POLICY};
+use k8s_openapi::{api::core::v1::Event, jiff::Timestamp};
 use kube::{
     Api, Client, ResourceExt,
     api::{ApiResource, DynamicObject, GroupVersionKind, ListParams},
 };
 use operator_diagnosis::{
-    diagnosis::WorkloadFault,
-    listing::{list_all, scoped_api},
+    diagnosis::{EVENT_REPORTER, PastProblem, Problem, WorkloadFault, past_problems},
+    listing::{list_all, scoped_api, visit_all},
     traffic::{MeshSurvey, Peer},
 };
 use operator_injection::sidecar_report::{sanitize, sanitize_within};
+
+use crate::manifests::values::string_map;
 
 /// The group and kind of each controller, and its prefix in a workload's name.
 const CONTROLLERS: [(&str, &str, &str); 5] = [
@@ -87,13 +89,63 @@ pub(super) async fn find_annotated(
     Ok(faults)
 }
 
-/// Lists the events that have this reason, oldest first.
+/// Finds the workloads that are scaled to zero behind the Services without pods, as far as the user may list them.
+pub(crate) async fn find_idle(client: &Client, namespace: &str, survey: &MeshSurvey) -> Vec<(String, Peer)> {
+    let mut services: Vec<_> = survey.services_in(namespace).collect();
+    services.retain(|(name, info)| !info.selector.is_empty() && survey.service_pods(name).is_empty());
+    let mut idle = Vec::new();
+    for kind in ["Deployment", "StatefulSet"].into_iter().filter(|_| !services.is_empty()) {
+        let add = |object: DynamicObject| {
+            let labels = string_map(&object.data["spec"]["template"]["metadata"]["labels"]);
+            let selecting = services.iter().filter(|(_, info)| info.selects(&labels));
+            idle.extend(
+                selecting.map(|(name, _)| ((*name).to_owned(), to_peer(namespace, kind, &object.name_any()))),
+            );
+        };
+        _ = visit_all(
+            &controller_api(client, Some(namespace), "apps", kind),
+            ListParams::default().match_any(),
+            add,
+        )
+        .await;
+    }
+    idle
+}
+
+/// Returns the namespace and name of each policy that a pod template names, including the earlier revisions of
+/// Deployments. A kind that the user may not list is left out.
+pub(super) async fn find_pinned(client: &Client, namespace: Option<&str>) -> BTreeSet<(String, String)> {
+    let mut pinned = BTreeSet::new();
+    for (group, kind) in
+        CONTROLLERS.map(|(group, kind, _)| (group, kind)).into_iter().chain([("batch", "CronJob")])
+    {
+        let add = |object: DynamicObject| {
+            let owner = object.data["spec"].get("jobTemplate").unwrap_or(&object.data);
+            let policy = owner["spec"]["template"]["metadata"]["annotations"][POLICY].as_str();
+            pinned.extend(object.namespace().zip(policy.map(str::to_owned)));
+        };
+        _ = visit_all(&controller_api(client, namespace, group, kind), ListParams::default(), add).await;
+    }
+    pinned
+}
+
+/// Lists the problems of the last hour that are not among the `current` ones.
+pub(crate) async fn list_past_problems(
+    client: &Client,
+    namespace: Option<&str>,
+    current: &[Problem],
+) -> Result<Vec<PastProblem>, kube::Error> {
+    let events = list_events(client, namespace, &format!("reportingComponent={EVENT_REPORTER}")).await?;
+    Ok(past_problems(events, current, Timestamp::now()))
+}
+
+/// Lists the events that have these fields, oldest first.
 pub(super) async fn list_events(
     client: &Client,
     namespace: Option<&str>,
-    reason: &str,
+    fields: &str,
 ) -> Result<Vec<Event>, kube::Error> {
-    let params = ListParams::default().fields(&format!("reason={reason}"));
+    let params = ListParams::default().fields(fields);
     let mut events = list_all(&scoped_api::<Event>(client, namespace), &params).await?;
     events.sort_by_key(|event| event.last_timestamp.clone());
     Ok(events)
@@ -106,7 +158,7 @@ pub(super) async fn find_rejected(
 ) -> Result<Vec<WorkloadFault>, kube::Error> {
     let mut messages = BTreeMap::new();
     for Event { involved_object: object, message, .. } in
-        list_events(client, namespace, "FailedCreate").await?
+        list_events(client, namespace, "reason=FailedCreate").await?
     {
         messages.insert((object.namespace, object.kind, object.name), message.unwrap_or_default());
     }
