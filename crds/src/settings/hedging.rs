@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 const MAX_GRPC_METHODS: u32 = 64;
 /// `SERVICE/METHOD` or `SERVICE/*`.
-pub(crate) const GRPC_METHOD_PATTERN: &str = r"^[A-Za-z_][A-Za-z0-9_.]*/(\*|[A-Za-z_][A-Za-z0-9_]*)$";
+pub const GRPC_METHOD_PATTERN: &str = r"^[A-Za-z_][A-Za-z0-9_.]*/(\*|[A-Za-z_][A-Za-z0-9_]*)$";
 
 /// Sends a late GET, HEAD or OPTIONS request without a body to a second backend too, and uses the first answer. This
 /// adds at most 5% of requests.

@@ -4,9 +4,9 @@ use std::{str::FromStr, sync::LazyLock};
 
 use crds::{
     config::{
-        ACCOUNT_NAME_PATTERN, AWS_NAME_PATTERN, CORS_ORIGIN_PATTERN, CorsOrigin, GRPC_NAME_PATTERN,
-        HEADER_PATTERN, HOST_PATTERN, METHOD_PATTERN, PORT_NAME_PATTERN, PRINTABLE_PATTERN, ROLE_ARN_PATTERN,
-        ROUTE_PATH_PATTERN, TEMPLATE_VARIABLE_PATTERN,
+        ACCOUNT_NAME_PATTERN, AWS_NAME_PATTERN, CORS_ORIGIN_PATTERN, CorsOrigin, GRPC_METHOD_PATTERN,
+        GRPC_NAME_PATTERN, HEADER_PATTERN, HOST_PATTERN, METHOD_PATTERN, PORT_NAME_PATTERN,
+        PRINTABLE_PATTERN, ROLE_ARN_PATTERN, ROUTE_PATH_PATTERN, TEMPLATE_VARIABLE_PATTERN,
     },
     units::{
         AccountPattern, AddressPattern, BucketName, ByteSize, CallerPattern, DnsName, Duration, FileMode,
@@ -46,6 +46,7 @@ pub(super) fn validator_for(schema: &Value) -> Option<StringValidator> {
             (Some("^/[!-:<-~]*$".to_owned()), validate_cookie_path),
             (Some("^(/[A-Za-z0-9._~-]+)+$".to_owned()), validate_login_prefix),
             (Some(ACCOUNT_NAME_PATTERN.to_owned()), validate_account_name),
+            (Some(GRPC_METHOD_PATTERN.to_owned()), validate_grpc_method),
             (Some(GRPC_NAME_PATTERN.to_owned()), validate_grpc_name),
             (Some(PORT_NAME_PATTERN.to_owned()), validate_port_name),
             (Some(ROLE_ARN_PATTERN.to_owned()), validate_role_arn),
@@ -126,6 +127,19 @@ fn validate_grpc_name(text: &str) -> Result<(), ValueError> {
         && text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
     let remedy = "use an exact name without slashes, as in pay.Pay or Charge";
     require(is_valid, text, "is not a valid gRPC name", remedy)
+}
+
+fn validate_grpc_method(text: &str) -> Result<(), ValueError> {
+    let is_name = |name| validate_grpc_name(name).is_ok();
+    let is_valid = text.split_once('/').is_some_and(|(service, method)| {
+        is_name(service) && (method == "*" || is_name(method) && !method.contains('.'))
+    });
+    require(
+        is_valid,
+        text,
+        "is not a valid gRPC method",
+        "write SERVICE/METHOD or SERVICE/*, as in shop.Catalog/GetItem",
+    )
 }
 
 fn validate_port_name(text: &str) -> Result<(), ValueError> {

@@ -259,7 +259,7 @@ impl<D> Backend<D> {
             }
             AttemptOutcome::ConnectFailed => self.record_connect_failure(),
             AttemptOutcome::ConnectionLost | AttemptOutcome::TimedOut => self.trigger_check(),
-            AttemptOutcome::ServerError | AttemptOutcome::Throttled => {}
+            AttemptOutcome::ServerError | AttemptOutcome::Unavailable | AttemptOutcome::Throttled => {}
         }
         if outcome != AttemptOutcome::Throttled {
             self.shared.report_failure_streak(

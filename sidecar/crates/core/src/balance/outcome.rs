@@ -21,6 +21,8 @@ pub enum AttemptOutcome {
     ClientError,
     /// A complete 5xx response that is the backend's fault.
     ServerError,
+    /// Like `ServerError`, for the statuses that may mean too much load: 502, 503 and 504.
+    Unavailable,
     /// The backend is shedding load, as with 429 or S3's `SlowDown`. Never counts as a failure.
     Throttled,
     /// The connection attempt failed because of the backend.

@@ -240,7 +240,7 @@ impl AttemptHistory {
         latency: Duration,
     ) {
         self.record_failure(pool, failure, &format!("responded with {status}"));
-        if outcome == AttemptOutcome::ServerError {
+        if matches!(outcome, AttemptOutcome::ServerError | AttemptOutcome::Unavailable) {
             pool.backend.trigger_check();
         }
         pool.backend.record_session_outcome(outcome, latency, self.session);

@@ -46,7 +46,8 @@ impl ResponseClass {
             Self::Served => AttemptOutcome::Success,
             Self::Refused => AttemptOutcome::ClientError,
             Self::SlowDown => AttemptOutcome::Throttled,
-            Self::Failed | Self::Unavailable => AttemptOutcome::ServerError,
+            Self::Failed => AttemptOutcome::ServerError,
+            Self::Unavailable => AttemptOutcome::Unavailable,
         }
     }
 }

@@ -113,6 +113,31 @@ async fn quick_error_of_a_hedge_does_not_beat_a_late_success() {
 }
 
 #[tokio::test]
+async fn failure_of_a_late_request_waits_for_its_hedge() {
+    for failure in ["HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n", "bad\r\n\r\n"] {
+        let copies = Arc::new(AtomicUsize::new(0));
+        let start = async || {
+            let copies = Arc::clone(&copies);
+            MockBackend::start(move |mut connection| {
+                let copies = Arc::clone(&copies);
+                async move {
+                    while let Some(request) = connection.read_request().await {
+                        let is_late = request.start_line.contains("/late");
+                        let is_first = is_late && copies.fetch_add(1, Relaxed) == 0;
+                        sleep(Duration::from_millis(if is_late { 1000 } else { 0 })).await;
+                        connection.send(if is_first { failure } else { OK }).await;
+                    }
+                }
+            })
+            .await
+        };
+        let backends = [start().await, start().await];
+        let sidecar = warm_sidecar(json!({"hedging": {}, "retries": {"attempts": 0}}), &backends).await;
+        assert_eq!(sidecar.get("/late").await.text(), "ok", "{failure}");
+    }
+}
+
+#[tokio::test]
 async fn request_runs_once_unless_it_is_safe_and_has_another_backend() {
     for (config, count, head) in [
         (json!({"hedging": null}), 2, "GET /b/late HTTP/1.1"),

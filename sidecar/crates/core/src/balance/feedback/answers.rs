@@ -30,7 +30,7 @@ pub(in crate::balance) struct Answers {
     /// The number of latencies in the upper half, and their sum in the lower one.
     latencies: AtomicU64,
     latency_squares: AtomicU64,
-    client_errors: AtomicU32,
+    other_errors: AtomicU32,
     overloads: AtomicU32,
     /// Stands in for the canceled requests since the last answer, which would otherwise make a stalled backend look idle.
     outrun_load: AtomicU32,
@@ -48,8 +48,8 @@ pub(super) struct Batch {
     pub(super) latency_sum: f32,
     /// The sum of the latencies' squared deviations from their mean.
     squares: f32,
-    client_errors: f32,
-    /// The answers that may mean too much load: throttling, server errors, timeouts and lost connections.
+    other_errors: f32,
+    /// The answers that may mean too much load: throttling, 502 to 504, timeouts and lost connections.
     pub(super) overloads: f32,
 }
 
@@ -82,8 +82,8 @@ impl Answers {
                 return self.record_latency(latency);
             }
             Outcome::Success => self.record_latency(latency),
-            Outcome::ClientError => _ = self.client_errors.fetch_add(1, Relaxed),
-            Outcome::Throttled | Outcome::ServerError | Outcome::ConnectionLost | Outcome::TimedOut => {
+            Outcome::ClientError | Outcome::ServerError => _ = self.other_errors.fetch_add(1, Relaxed),
+            Outcome::Throttled | Outcome::Unavailable | Outcome::ConnectionLost | Outcome::TimedOut => {
                 self.overloads.fetch_add(1, Relaxed);
             }
         }
@@ -142,7 +142,7 @@ impl Answers {
             samples: count as f32,
             latency_sum: sum as f32 / STEPS_PER_DOUBLING,
             squares: squares.max(0.0) as f32 / STEPS_PER_DOUBLING.powi(2),
-            client_errors: self.client_errors.swap(0, Relaxed) as f32,
+            other_errors: self.other_errors.swap(0, Relaxed) as f32,
             overloads: self.overloads.swap(0, Relaxed) as f32,
         }
     }
@@ -162,7 +162,7 @@ impl Answers {
         };
         *estimate = Estimate {
             answers: estimate.answers * retention + batch.answers(),
-            errors: estimate.errors * retention + batch.client_errors + batch.overloads,
+            errors: estimate.errors * retention + batch.other_errors + batch.overloads,
             overloads: estimate.overloads * retention + batch.overloads,
             latency,
             unloaded_latency,
@@ -177,7 +177,7 @@ impl Answers {
 
 impl Batch {
     pub(super) fn answers(&self) -> f32 {
-        self.samples + self.client_errors + self.overloads
+        self.samples + self.other_errors + self.overloads
     }
 }
 

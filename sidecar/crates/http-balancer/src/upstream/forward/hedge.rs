@@ -1,11 +1,20 @@
 //! Races a late request against a copy of it on another backend. Dropping the loser closes its connection or resets its
 //! stream, which counts as no failure.
 
-use std::{future::pending, rc::Rc, sync::atomic::Ordering::Relaxed, time::Instant};
+use std::{
+    pin::pin,
+    rc::Rc,
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
 
+use futures::{FutureExt, future::FusedFuture};
 use sidecar_core::balance::{AttemptOutcome, PickHint, SiteId};
 use sidecar_http_types::message::{Framing, ResponseHead};
-use tokio::{sync::oneshot, time::sleep_until};
+use tokio::{
+    sync::oneshot,
+    time::{sleep_until, timeout},
+};
 
 use super::{ForwardError, Forwarder, ResumeContext, UpstreamRequest};
 use crate::{
@@ -49,29 +58,60 @@ impl<'a> Forwarder<'a> {
         let may_hedge = !self.upstream_request.at_most_once && (policy.is_origin || !is_sticky);
         let class = may_hedge.then(|| policy.admit(self.upstream_request.request)).flatten();
         let started_at = Instant::now();
-        let delay = class.and_then(|class| policy.delay(class));
-        let hedge = delay.map(|_| self.prepare_hedge());
-        let winning_hedge = async {
-            if let (Some(class), Some(delay), Some(hedge)) = (class, delay, hedge) {
-                sleep_until((started_at + delay).into()).await;
-                if let Some(answer) = Box::pin(hedge.send(policy, class)).await {
-                    class.record_win();
-                    return answer;
-                }
-            }
-            pending().await
+        let result = match class.and_then(|class| Some((class, policy.delay(class)?))) {
+            Some((class, delay)) => self.race(policy, class, started_at, delay).await,
+            None => self.run().await,
         };
-        let exchange = tokio::select! {
-            biased;
-            result = self.run() => result?,
-            answer = winning_hedge => self.adopt(answer, started_at),
-        };
-        match (exchange.outcome(), class) {
+        match (result.as_ref().ok().and_then(UpstreamExchange::outcome), class) {
             (Some(AttemptOutcome::Success), Some(class)) => class.record_response_time(started_at.elapsed()),
             (Some(AttemptOutcome::Throttled), _) => policy.record_throttling(Instant::now()),
             _ => {}
         }
-        Ok(exchange)
+        result
+    }
+
+    async fn race(
+        &mut self,
+        policy: &HedgePolicy,
+        class: &RequestClass,
+        started_at: Instant,
+        delay: Duration,
+    ) -> Result<UpstreamExchange, ForwardError> {
+        let hedge = self.prepare_hedge();
+        let mut hedge = pin!(
+            async {
+                sleep_until((started_at + delay).into()).await;
+                Box::pin(hedge.send(policy, class)).await
+            }
+            .fuse()
+        );
+        let result = tokio::select! {
+            biased;
+            result = self.run() => result,
+            Some(answer) = &mut hedge => {
+                answer.loser.backend().record_outcome(AttemptOutcome::Outrun, started_at.elapsed());
+                return Ok(self.adopt(answer));
+            }
+        };
+        let has_failed = match &result {
+            Ok(exchange) => {
+                !matches!(exchange.outcome(), Some(AttemptOutcome::Success | AttemptOutcome::ClientError))
+            }
+            Err(error) => !matches!(error, ForwardError::ClientDisconnected),
+        };
+        // A hedge that is under way gets as long again as the failure took.
+        if has_failed
+            && !hedge.is_terminated()
+            && started_at.elapsed() >= delay
+            && let Some(Ok(Some(answer))) =
+                self.client.deadlines.with_total_timeout(timeout(started_at.elapsed(), hedge)).await
+        {
+            result.iter().for_each(UpstreamExchange::report_completion);
+            self.client.context.explain(None);
+            self.client.context.is_unprocessed.set(false);
+            return Ok(self.adopt(answer));
+        }
+        result
     }
 
     fn prepare_hedge(&mut self) -> Hedge<'a> {
@@ -92,11 +132,9 @@ impl<'a> Forwarder<'a> {
         }
     }
 
-    /// Makes a hedge's answer that of the request, whose own attempt has been dropped.
-    fn adopt(&mut self, answer: HedgeAnswer, started_at: Instant) -> UpstreamExchange {
-        let loser = answer.loser.backend();
-        loser.record_outcome(AttemptOutcome::Outrun, started_at.elapsed());
-        loser.metrics.hedge_wins.fetch_add(1, Relaxed);
+    /// Makes a hedge's answer that of the request, whose own attempt has ended.
+    fn adopt(&mut self, answer: HedgeAnswer) -> UpstreamExchange {
+        answer.loser.backend().metrics.hedge_wins.fetch_add(1, Relaxed);
         self.client.context.record_attempt(answer.winner);
         *self.response = answer.response;
         self.upload.release_replay_buffer();
@@ -144,6 +182,7 @@ impl Hedge<'_> {
             exchange.report_completion();
             return None;
         }
+        class.record_win();
         Some(HedgeAnswer { exchange, response, winner: client.context.backend.take()?, loser })
     }
 }

@@ -101,6 +101,14 @@ fn slow_backend_stays_out_of_the_99th_percentile() {
 }
 
 #[test]
+fn errors_that_all_backends_share_do_not_hide_a_slow_one() {
+    let server = Server { failures: (0.02, AttemptOutcome::ServerError), ..HEALTHY };
+    let mut scenario = Scenario { servers: vec![server; 5], ..Scenario::plain() };
+    scenario.servers[0].slowness = 10.0;
+    assert!(scenario.run(Method::Default, 1).p99() < 0.025);
+}
+
+#[test]
 fn written_method_does_not_learn_latency() {
     let scenario = with_first(Server { slowness: 10.0, ..HEALTHY });
     assert_eq!(
