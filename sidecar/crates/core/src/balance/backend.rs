@@ -165,11 +165,8 @@ impl<D: Default> Backend<D> {
 
     /// Sets the other addresses of the same server.
     pub(super) fn with_alternate_addresses(self, alternate_addresses: Option<Arc<[Address]>>) -> Self {
-        let is_local = self.is_on_this_host
-            || alternate_addresses
-                .iter()
-                .flat_map(|alternate_addresses| alternate_addresses.iter())
-                .any(is_on_this_host);
+        let alternates = alternate_addresses.as_deref().unwrap_or_default();
+        let is_local = self.is_on_this_host || alternates.iter().any(is_on_this_host);
         Self { alternate_addresses, is_on_this_host: is_local, ..self }
     }
 
@@ -503,7 +500,7 @@ impl<D> Backend<D> {
     /// are idle, waits for another thread to close one.
     pub async fn reserve_by_closing_idle_connection(self: &Arc<Self>) -> Option<PendingConnectionGuard<D>> {
         let _waiting = SlotWaiterGuard::new(self);
-        let slots = self.shared.idle_connection_signals();
+        let slots = &self.shared.idle_connection_signals;
         let connecting = async {
             loop {
                 let mut freed = pin!(slots.connection_slot_freed.notified());
@@ -562,7 +559,9 @@ impl<D> PendingConnectionGuard<D> {
 
     /// Marks the connection as established. It counts as open until the returned guard is dropped.
     pub fn into_established(self) -> OpenConnectionGuard<D> {
-        OpenConnectionGuard(Arc::clone(self.0.increment_connection_count()))
+        let backend = Arc::clone(&self.0.0);
+        backend.connections.fetch_add(1, Ordering::Relaxed);
+        OpenConnectionGuard(backend)
     }
 }
 
@@ -580,20 +579,13 @@ impl<D> OpenConnectionGuard<D> {
         backend.connections.try_update(SeqCst, SeqCst, increment).ok()?;
         Some(Self(Arc::clone(backend)))
     }
-
-    /// Increments the backend's connection count and returns the backend. The caller must wrap it in a new
-    /// [`OpenConnectionGuard`], which decrements the count on drop.
-    fn increment_connection_count(&self) -> &Arc<Backend<D>> {
-        self.0.connections.fetch_add(1, Ordering::Relaxed);
-        &self.0
-    }
 }
 
 impl<D> Drop for OpenConnectionGuard<D> {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, SeqCst);
         if self.0.connection_slot_waiters.load(SeqCst) > 0 {
-            self.0.shared.idle_connection_signals().connection_slot_freed.notify_waiters();
+            self.0.shared.idle_connection_signals.connection_slot_freed.notify_waiters();
         }
     }
 }

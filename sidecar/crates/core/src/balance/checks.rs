@@ -105,7 +105,7 @@ impl HealthChecks {
                 (check, None)
             }
         };
-        backend.set_check_trigger(check.subscribers.check_trigger());
+        backend.set_check_trigger(&check.subscribers.check_trigger);
         (CheckSubscription { id, check }, verdict)
     }
 }

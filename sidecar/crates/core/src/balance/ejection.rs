@@ -14,8 +14,8 @@ const STREAK_PER_PEER_FAILURE: u32 = 4;
 /// No backend is an outlier if the others have failed more than this many of their last 64 requests.
 const MAX_PEER_FAILURES: u32 = 48;
 
-/// Outlier detection settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Outlier detection settings. The default disables it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct EjectionConfig {
     /// Consecutive failures that trigger an ejection. 0 disables ejection.
     pub(super) consecutive_errors: u32,
@@ -36,7 +36,7 @@ impl From<&OutlierDetection> for EjectionConfig {
 }
 
 /// The inputs to the decision whether to eject a backend.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct EjectionCandidate {
     pub(super) consecutive_failures: u32,
     /// Number of usable backends in the site, including this one and those already ejected.
@@ -54,14 +54,6 @@ pub(super) struct EjectionCandidate {
 }
 
 impl EjectionConfig {
-    /// Disables ejection.
-    pub(super) const DISABLED: Self = Self {
-        consecutive_errors: 0,
-        base_ejection_time: Duration::ZERO,
-        max_ejection_time: Duration::ZERO,
-        max_ejected_percent: 0,
-    };
-
     /// Returns `true` if the candidate should be ejected. The last remaining backend of the last site is
     /// never ejected.
     pub(super) fn should_eject(&self, candidate: EjectionCandidate) -> bool {

@@ -201,7 +201,7 @@ impl BalancerConfig {
             slow_start: Duration::ZERO,
             traffic_distribution: distribution,
             spills_by_load: false,
-            ejection: EjectionConfig::DISABLED,
+            ejection: EjectionConfig::default(),
             limits: ConcurrencyLimits::UNLIMITED,
             panic_mode: true,
             has_site_routes: false,

@@ -42,7 +42,7 @@ pub(super) struct SharedBalancerState {
     max_connections: AtomicUsize,
     #[educe(Default = AtomicUsize::new(usize::MAX))]
     max_pending_connections: AtomicUsize,
-    idle_connection_signals: Arc<IdleConnectionSignals>,
+    pub(super) idle_connection_signals: Arc<IdleConnectionSignals>,
     /// Affinity sessions by site name. The map is only used while building a picker.
     pub(super) affinity_sessions: WeakMap<Arc<str>, AffinitySession>,
 }
@@ -93,10 +93,6 @@ impl SharedBalancerState {
 
     pub(super) fn max_connections(&self) -> usize {
         self.max_connections.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn idle_connection_signals(&self) -> &Arc<IdleConnectionSignals> {
-        &self.idle_connection_signals
     }
 
     pub(super) fn max_pending_connections(&self) -> usize {

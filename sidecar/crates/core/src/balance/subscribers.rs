@@ -69,7 +69,7 @@ pub(super) struct CheckSubscriber {
 #[derive(Default)]
 pub(super) struct CheckSubscribers {
     /// Triggers an immediate check.
-    check_trigger: Arc<Notify>,
+    pub(super) check_trigger: Arc<Notify>,
     state: Mutex<CheckState>,
 }
 
@@ -94,15 +94,6 @@ impl CheckSubscribers {
 
     pub(super) fn remove(&self, subscription_id: u64) {
         self.state.lock().subscribers.retain(|subscriber| subscriber.subscription_id != subscription_id);
-    }
-
-    /// Returns the handle with which backends trigger an immediate check.
-    pub(super) fn check_trigger(&self) -> &Arc<Notify> {
-        &self.check_trigger
-    }
-
-    pub(super) async fn wait_for_check_request(&self) {
-        self.check_trigger.notified().await;
     }
 
     /// Allocates the sequence number of a check that starts now.

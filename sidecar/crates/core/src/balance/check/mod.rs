@@ -227,7 +227,7 @@ pub(super) async fn run_check_loop<C: Future<Output = Result<(), ProbeError>>>(
         let next = interval.map(|range| batches.schedule(started + *range.start()..=started + *range.end()));
         tokio::select! {
             () = sleep_until(next.unwrap_or(started)), if next.is_some() => {}
-            () = subscribers.wait_for_check_request() => sleep_until(started + MIN_CHECK_INTERVAL).await,
+            () = subscribers.check_trigger.notified() => sleep_until(started + MIN_CHECK_INTERVAL).await,
         }
     }
 }

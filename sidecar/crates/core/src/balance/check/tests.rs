@@ -28,7 +28,7 @@ fn subscribers(backend: &Arc<Backend<()>>) -> (CheckSubscribers, mpsc::Receiver<
     let subscribers = CheckSubscribers::default();
     let observers = CheckObservers { reports, on_check: None };
     subscribers.add(CheckSubscriber { backend: Arc::clone(backend) as _, subscription_id: 1, observers });
-    backend.set_check_trigger(subscribers.check_trigger());
+    backend.set_check_trigger(&subscribers.check_trigger);
     (subscribers, receiver)
 }
 

@@ -416,12 +416,8 @@ impl<D: Default + Send + Sync + 'static> PickerUpdateTask<D> {
         let priority = site_priority(&key.site)?;
         let mut candidate = EjectionCandidate {
             consecutive_failures: streak.failures(),
-            usable_backends: 0,
-            ejected_backends: 0,
-            other_backend_succeeded: false,
-            peer_failures: 0,
             single_session_duration: streak.single_session_duration(),
-            has_failover_site: false,
+            ..EjectionCandidate::default()
         };
         let mut peers = 0u32;
         let mut peer_failures = 0u32;

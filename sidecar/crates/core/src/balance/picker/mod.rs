@@ -398,7 +398,7 @@ impl<D> BackendPicker<D> {
     /// Returns the signals that worker threads use to ask each other to close idle connections. All pickers
     /// of a listener share these signals.
     pub fn idle_connection_signals(&self) -> &Arc<IdleConnectionSignals> {
-        self.shared.idle_connection_signals()
+        &self.shared.idle_connection_signals
     }
 
     /// Returns how many times the active site has changed since the listener was opened.
