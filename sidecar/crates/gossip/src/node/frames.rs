@@ -179,20 +179,31 @@ impl Node {
                 self.handle_share_claim(now, id, request_id, held_count, synced_at)
             }
             Some(Frame::ShareGrant { request_id, share_ids }) => {
-                self.handle_share_grant(now, id, request_id, &share_ids)
+                if let Some(round) = self.take_round_awaiting_reply(now, id, request_id) {
+                    round.on_share_grant(self, now, &share_ids);
+                }
             }
             Some(Frame::PushAck { request_id }) => self.handle_push_ack(now, id, request_id),
             Some(Frame::StartRoundReply { request_id, info, root_and_child_digests: root }) => {
                 self.handle_start_round_reply(now, id, clock, request_id, info, root)
             }
             Some(Frame::CompareDigestsReply { request_id, watermark, replies }) => {
-                self.handle_compare_reply(now, id, request_id, watermark, replies)
+                if let Some(round) = self.take_round_at_watermark(now, id, request_id, watermark) {
+                    round.on_compare_reply(self, now, replies);
+                }
             }
             Some(Frame::FetchReply { request_id, watermark, answered_key_count: covered, entries }) => {
-                self.handle_fetch_reply(now, id, request_id, watermark, covered, &entries);
+                if let Some(connection) = self.connections.get_mut(&id) {
+                    connection.awaiting_reply_since = None;
+                }
+                if let Some(round) = self.take_round_at_watermark(now, id, request_id, watermark) {
+                    round.on_fetch_reply(self, now, covered, &entries);
+                }
             }
             Some(Frame::UploadAck { request_id, watermark, rejected_count: rejected }) => {
-                self.handle_upload_ack(now, id, request_id, watermark, rejected)
+                if let Some(round) = self.take_round_at_watermark(now, id, request_id, watermark) {
+                    round.on_upload_ack(self, now, rejected);
+                }
             }
         }
     }

@@ -4,7 +4,7 @@ use super::{Node, output::ConnectionId, round::Round};
 use crate::{
     clock::{Now, Timestamp},
     store::Digest,
-    wire::{DigestReply, LowWatermark, NodeInfo, WireEntry},
+    wire::{LowWatermark, NodeInfo},
 };
 
 impl Node {
@@ -42,74 +42,23 @@ impl Node {
         round.on_start_round_reply(self, now, clock, info, root);
     }
 
-    pub(super) fn handle_compare_reply(
+    /// Takes the round that awaits this reply. The round is dropped if the peer's low watermark differs from its own.
+    pub(super) fn take_round_at_watermark(
         &mut self,
         now: Now,
         id: ConnectionId,
         request_id: u64,
         watermark: LowWatermark,
-        replies: Vec<DigestReply<'_>>,
-    ) {
-        let Some(round) = self
-            .take_round_awaiting_reply(now, id, request_id)
-            .filter(|round| round.watermark() == watermark)
-        else {
-            return;
-        };
-        round.on_compare_reply(self, now, replies);
+    ) -> Option<Round> {
+        self.take_round_awaiting_reply(now, id, request_id).filter(|round| round.watermark() == watermark)
     }
 
-    pub(super) fn handle_fetch_reply(
+    pub(super) fn take_round_awaiting_reply(
         &mut self,
         now: Now,
         id: ConnectionId,
         request_id: u64,
-        watermark: LowWatermark,
-        answered_count: usize,
-        entries: &[WireEntry<'_>],
-    ) {
-        self.connections
-            .get_mut(&id)
-            .into_iter()
-            .for_each(|connection| connection.awaiting_reply_since = None);
-        let Some(round) = self
-            .take_round_awaiting_reply(now, id, request_id)
-            .filter(|round| round.watermark() == watermark)
-        else {
-            return;
-        };
-        round.on_fetch_reply(self, now, answered_count, entries);
-    }
-
-    pub(super) fn handle_upload_ack(
-        &mut self,
-        now: Now,
-        id: ConnectionId,
-        request_id: u64,
-        watermark: LowWatermark,
-        rejected: u64,
-    ) {
-        let Some(round) = self
-            .take_round_awaiting_reply(now, id, request_id)
-            .filter(|round| round.watermark() == watermark)
-        else {
-            return;
-        };
-        round.on_upload_ack(self, now, rejected);
-    }
-
-    pub(super) fn handle_share_grant(
-        &mut self,
-        now: Now,
-        id: ConnectionId,
-        request_id: u64,
-        share_ids: &[u64],
-    ) {
-        let Some(round) = self.take_round_awaiting_reply(now, id, request_id) else { return };
-        round.on_share_grant(self, now, share_ids);
-    }
-
-    fn take_round_awaiting_reply(&mut self, now: Now, id: ConnectionId, request_id: u64) -> Option<Round> {
+    ) -> Option<Round> {
         self.rounds.take_round_awaiting_reply(
             now.monotonic,
             id,

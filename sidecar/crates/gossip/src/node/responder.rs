@@ -66,20 +66,20 @@ impl Node {
         request_id: u64,
         queries: &[DigestQuery],
     ) {
-        let watermark = self.tombstone_collector.watermark().window;
+        let watermark = self.tombstone_collector.watermark();
         let mut replies = ReplyBatch::default();
         for query in queries {
             if !replies.has_capacity() {
                 break;
             }
-            let count = self.store.count_under(query.prefix, watermark);
+            let count = self.store.count_under(query.prefix, watermark.window);
             let is_max_depth = query.prefix.child(0).is_none();
             let send_entries = query.wants_entries && count <= MAX_ENTRIES_PER_DIGEST_REPLY;
             if !send_entries && count > MAX_VERSIONS_PER_DIGEST_REPLY && !is_max_depth {
                 replies.push_digests(&self.child_digests(query.prefix));
                 continue;
             }
-            let ids = self.store.entries_under(query.prefix, watermark);
+            let ids = self.store.entries_under(query.prefix, watermark.window);
             let mut batch = EntryBatch::default();
             // Do not put entries with a TTL in the reply, because this frame cannot carry TTLs. The peer
             // fetches them separately.
@@ -93,12 +93,7 @@ impl Node {
                 );
             }
         }
-        let frame = encode::build_compare_reply_frame(
-            self.clock.read(now),
-            request_id,
-            self.tombstone_collector.watermark(),
-            &replies,
-        );
+        let frame = encode::build_compare_reply_frame(self.clock.read(now), request_id, watermark, &replies);
         self.send(id, frame);
     }
 
@@ -111,11 +106,9 @@ impl Node {
     ) {
         let mut batch = EntryBatch::default();
         let mut answered_count = 0;
+        let watermark = self.tombstone_collector.watermark();
         'full: for key_hash in key_hashes {
-            for entry in self.store.entries_under(
-                HashPrefix::from_key_hash(*key_hash),
-                self.tombstone_collector.watermark().window,
-            ) {
+            for entry in self.store.entries_under(HashPrefix::from_key_hash(*key_hash), watermark.window) {
                 if !batch.push(self.wire_entry(now, entry)) {
                     break 'full;
                 }
@@ -125,7 +118,7 @@ impl Node {
         let frame = encode::build_fetch_reply_frame(
             self.clock.read(now),
             request_id,
-            self.tombstone_collector.watermark(),
+            watermark,
             answered_count,
             &batch,
         );
@@ -141,12 +134,9 @@ impl Node {
     ) {
         let outcomes = entries.iter().map(|item| self.merge(now, item));
         let rejected = outcomes.filter(|outcomes| *outcomes == MergeOutcome::StoreFull).count();
-        let frame = encode::build_upload_ack_frame(
-            self.clock.read(now),
-            request_id,
-            self.tombstone_collector.watermark(),
-            rejected as u64,
-        );
+        let watermark = self.tombstone_collector.watermark();
+        let frame =
+            encode::build_upload_ack_frame(self.clock.read(now), request_id, watermark, rejected as u64);
         self.send(id, frame);
     }
 

@@ -210,25 +210,18 @@ impl<'a> Frame<'a> {
             kind::COMPARE_DIGESTS => {
                 Self::CompareDigests { request_id, queries: read_list(reader, DigestQuery::read)? }
             }
-            kind::COMPARE_DIGESTS_REPLY => {
-                let watermark = LowWatermark::read(reader)?;
-                Self::CompareDigestsReply {
-                    request_id,
-                    watermark,
-                    replies: read_list(reader, DigestReply::read)?,
-                }
-            }
+            kind::COMPARE_DIGESTS_REPLY => Self::CompareDigestsReply {
+                request_id,
+                watermark: LowWatermark::read(reader)?,
+                replies: read_list(reader, DigestReply::read)?,
+            },
             kind::FETCH => Self::Fetch { request_id, key_hashes: read_list(reader, ByteReader::read_u64)? },
-            kind::FETCH_REPLY => {
-                let watermark = LowWatermark::read(reader)?;
-                let answered_count = reader.read_len(MAX_LIST_LEN)?;
-                Self::FetchReply {
-                    request_id,
-                    watermark,
-                    answered_key_count: answered_count,
-                    entries: WireEntry::read_all_with_ttls(reader)?,
-                }
-            }
+            kind::FETCH_REPLY => Self::FetchReply {
+                request_id,
+                watermark: LowWatermark::read(reader)?,
+                answered_key_count: reader.read_len(MAX_LIST_LEN)?,
+                entries: WireEntry::read_all_with_ttls(reader)?,
+            },
             kind::UPLOAD => Self::Upload { request_id, entries: WireEntry::read_all_with_ttls(reader)? },
             kind::UPLOAD_ACK => Self::UploadAck {
                 request_id,
