@@ -14,23 +14,25 @@ use sidecar_net::limits::LogThrottle;
 /// Minimum interval between warnings about the same protective limit on one listener.
 const LOG_INTERVAL_SECS: u64 = 10;
 
-/// A limit that protects the sidecar from a misbehaving client or backend.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ProtectiveLimit {
-    MaxStreams,
-    ControlFrames,
-    Resets,
-    HeaderSize,
-    ChunkMetadata,
-    HeaderTimeout,
-    InterimResponses,
-    UnsentBytes,
-    BufferedBytes,
-    SlowReaders,
-    PingTimeout,
-    ProtocolError,
-    RetryBudget,
-    RetryBuffer,
+crds::named_enum! {
+    /// A limit that protects the sidecar from a misbehaving client or backend.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum ProtectiveLimit {
+        MaxStreams,
+        ControlFrames,
+        Resets,
+        HeaderSize,
+        ChunkMetadata,
+        HeaderTimeout,
+        InterimResponses,
+        UnsentBytes,
+        BufferedBytes,
+        SlowReaders,
+        PingTimeout,
+        ProtocolError,
+        RetryBudget,
+        RetryBuffer,
+    }
 }
 
 /// Counts and logs how often each protective limit of a listener is hit. Shared by all workers.
@@ -42,62 +44,26 @@ pub(crate) struct LimitViolationReporter {
 }
 
 impl ProtectiveLimit {
-    pub(crate) const ALL: [Self; 14] = [
-        Self::MaxStreams,
-        Self::ControlFrames,
-        Self::Resets,
-        Self::HeaderSize,
-        Self::ChunkMetadata,
-        Self::HeaderTimeout,
-        Self::InterimResponses,
-        Self::UnsentBytes,
-        Self::BufferedBytes,
-        Self::SlowReaders,
-        Self::PingTimeout,
-        Self::ProtocolError,
-        Self::RetryBudget,
-        Self::RetryBuffer,
-    ];
-
-    pub(crate) fn name(self) -> &'static str {
-        self.metric_label_and_log_message().0
-    }
-
-    /// Returns the metric label and the log message.
-    fn metric_label_and_log_message(self) -> (&'static str, &'static str) {
+    fn log_message(self) -> &'static str {
         match self {
-            Self::MaxStreams => {
-                ("MaxStreams", "refused a stream above the limit; raise http2.maxConcurrentStreams")
+            Self::MaxStreams => "refused a stream above the limit; raise http2.maxConcurrentStreams",
+            Self::ControlFrames => "closed a connection that was flooded with control frames",
+            Self::Resets => "closed a connection that was flooded with stream resets",
+            Self::HeaderSize => "rejected headers or trailers above 64 KiB or 1,024 fields",
+            Self::ChunkMetadata => {
+                "rejected a chunked body with a chunk header above 256 bytes or trailers above 64 KiB"
             }
-            Self::ControlFrames => {
-                ("ControlFrames", "closed a connection that was flooded with control frames")
+            Self::HeaderTimeout => "closed a connection that did not send its headers within 30 s",
+            Self::InterimResponses => "dropped 1xx responses of a backend that sends too many",
+            Self::UnsentBytes => "closed a connection whose peer does not read",
+            Self::BufferedBytes => "closed a connection whose peer ignores flow control",
+            Self::SlowReaders => {
+                "limited an HTTP/2 stream's window because other transfers hold the memory budget"
             }
-            Self::Resets => ("Resets", "closed a connection that was flooded with stream resets"),
-            Self::HeaderSize => ("HeaderSize", "rejected headers or trailers above 64 KiB or 1,024 fields"),
-            Self::ChunkMetadata => (
-                "ChunkMetadata",
-                "rejected a chunked body with a chunk header above 256 bytes or trailers above 64 KiB",
-            ),
-            Self::HeaderTimeout => {
-                ("HeaderTimeout", "closed a connection that did not send its headers within 30 s")
-            }
-            Self::InterimResponses => {
-                ("InterimResponses", "dropped 1xx responses of a backend that sends too many")
-            }
-            Self::UnsentBytes => ("UnsentBytes", "closed a connection whose peer does not read"),
-            Self::BufferedBytes => ("BufferedBytes", "closed a connection whose peer ignores flow control"),
-            Self::SlowReaders => (
-                "SlowReaders",
-                "limited an HTTP/2 stream's window because other transfers hold the memory budget",
-            ),
-            Self::PingTimeout => {
-                ("PingTimeout", "closed a connection that did not answer within http2.pingTimeout")
-            }
-            Self::ProtocolError => ("ProtocolError", "closed a connection whose peer violated HTTP/2"),
-            Self::RetryBuffer => {
-                ("RetryBuffer", "skipped a retry because the request body is too large to retain")
-            }
-            Self::RetryBudget => ("RetryBudget", "skipped a retry because the retry budget is exhausted"),
+            Self::PingTimeout => "closed a connection that did not answer within http2.pingTimeout",
+            Self::ProtocolError => "closed a connection whose peer violated HTTP/2",
+            Self::RetryBuffer => "skipped a retry because the request body is too large to retain",
+            Self::RetryBudget => "skipped a retry because the retry budget is exhausted",
         }
     }
 }
@@ -126,7 +92,7 @@ impl LimitViolationReporter {
     pub(crate) fn report(&self, limit: ProtectiveLimit, peer: impl Display) {
         let total = self.counts[limit as usize].fetch_add(1, Ordering::Relaxed) + 1;
         if self.log_throttles[limit as usize].should_log() {
-            let (cause, message) = limit.metric_label_and_log_message();
+            let (cause, message) = (limit.name(), limit.log_message());
             tracing::warn!(listener = %self.listener, %peer, cause, total, "{message}");
         }
     }

@@ -49,21 +49,12 @@ pub(crate) struct WorkerCounters {
 #[derive(Debug, Default)]
 pub(crate) struct FailedHandshakes([AtomicU64; HandshakeKind::ALL.len()]);
 
-/// A handshake that precedes the first request on a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HandshakeKind {
-    ProxyProtocol,
-    Tls,
-}
-
-impl HandshakeKind {
-    pub(crate) const ALL: [Self; 2] = [Self::ProxyProtocol, Self::Tls];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::ProxyProtocol => "ProxyProtocol",
-            Self::Tls => "Tls",
-        }
+crds::named_enum! {
+    /// A handshake that precedes the first request on a connection.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum HandshakeKind {
+        ProxyProtocol,
+        Tls,
     }
 }
 
@@ -78,26 +69,16 @@ impl FailedHandshakes {
     }
 }
 
-/// The outcome of mirroring a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MirrorResult {
-    /// The mirror backend responded, with any status.
-    Sent,
-    /// The mirrored request failed: no backend received all of it and responded.
-    Failed,
-    /// Not sent, because too many mirrored requests were in flight.
-    Skipped,
-}
-
-impl MirrorResult {
-    pub(crate) const ALL: [Self; 3] = [Self::Sent, Self::Failed, Self::Skipped];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Sent => "Sent",
-            Self::Failed => "Failed",
-            Self::Skipped => "LeftOut",
-        }
+crds::named_enum! {
+    /// The outcome of mirroring a request.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum MirrorResult {
+        /// The mirror backend responded, with any status.
+        Sent,
+        /// The mirrored request failed: no backend received all of it and responded.
+        Failed,
+        /// Not sent, because too many mirrored requests were in flight.
+        Skipped = "LeftOut",
     }
 }
 
@@ -114,75 +95,39 @@ pub(crate) struct CacheCounters {
     pub(crate) aborted_bodies: [AtomicU64; AbortCause::ALL.len()],
 }
 
-/// Why a response through the cache was cut off after its headers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AbortCause {
-    /// The object was overwritten or deleted before the rest was requested.
-    Changed,
-    /// The origin rejected the request for the rest, usually because the client's credentials have expired.
-    Denied,
-    /// The origin answered all retries with a server error.
-    OriginError,
-    NoResponse,
-    UnexpectedResponse,
-    /// The origin's response broke off too often, or could not be resumed.
-    Interrupted,
-    ChecksumMismatch,
-    /// The request's total timeout expired.
-    TimedOut,
-}
-
-impl AbortCause {
-    pub(crate) const ALL: [Self; 8] = [
-        Self::Changed,
-        Self::Denied,
-        Self::OriginError,
-        Self::NoResponse,
-        Self::UnexpectedResponse,
-        Self::Interrupted,
-        Self::ChecksumMismatch,
-        Self::TimedOut,
-    ];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Changed => "Changed",
-            Self::Denied => "Denied",
-            Self::OriginError => "OriginError",
-            Self::NoResponse => "NoResponse",
-            Self::UnexpectedResponse => "UnexpectedResponse",
-            Self::Interrupted => "Interrupted",
-            Self::ChecksumMismatch => "ChecksumMismatch",
-            Self::TimedOut => "TimedOut",
-        }
+crds::named_enum! {
+    /// Why a response through the cache was cut off after its headers.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum AbortCause {
+        /// The object was overwritten or deleted before the rest was requested.
+        Changed,
+        /// The origin rejected the request for the rest, usually because the client's credentials have expired.
+        Denied,
+        /// The origin answered all retries with a server error.
+        OriginError,
+        NoResponse,
+        UnexpectedResponse,
+        /// The origin's response broke off too often, or could not be resumed.
+        Interrupted,
+        ChecksumMismatch,
+        /// The request's total timeout expired.
+        TimedOut,
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CacheResult {
-    /// Served from the cache after the origin revalidated it.
-    Hit,
-    /// Served from the cache without contacting the origin.
-    Fresh,
-    /// Served by the origin, because the object was not cached.
-    Miss,
-    /// Served by the origin, because the request is not cacheable.
-    Bypass,
-    /// Served by the origin, because too many clients were reading from the cache.
-    Busy,
-}
-
-impl CacheResult {
-    pub(crate) const ALL: [Self; 5] = [Self::Hit, Self::Fresh, Self::Miss, Self::Bypass, Self::Busy];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Hit => "Hit",
-            Self::Fresh => "Fresh",
-            Self::Miss => "Miss",
-            Self::Bypass => "Bypass",
-            Self::Busy => "Busy",
-        }
+crds::named_enum! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum CacheResult {
+        /// Served from the cache after the origin revalidated it.
+        Hit,
+        /// Served from the cache without contacting the origin.
+        Fresh,
+        /// Served by the origin, because the object was not cached.
+        Miss,
+        /// Served by the origin, because the request is not cacheable.
+        Bypass,
+        /// Served by the origin, because too many clients were reading from the cache.
+        Busy,
     }
 }
 

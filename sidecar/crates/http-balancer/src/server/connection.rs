@@ -151,7 +151,7 @@ impl ServerConnection {
             while self.downstream.deadlines.timer.poll(context).is_ready() {
                 // Keep the connection open while the client is still receiving the last response, because it
                 // has had no chance to send another request yet.
-                let unacked_bytes = self.downstream.stream.unacked_bytes();
+                let unacked_bytes = self.downstream.stream.transport.unacked_bytes();
                 let next_check =
                     if delivery.is_delivering(unacked_bytes, self.downstream.deadlines.timeouts.idle) {
                         remaining_idle_time = idle_timeout;
@@ -342,7 +342,7 @@ impl ServerConnection {
                 Ok(result) => return result.is_ok(),
                 Err(_)
                     if delivery.is_delivering(
-                        self.downstream.stream.unacked_bytes(),
+                        self.downstream.stream.transport.unacked_bytes(),
                         self.downstream.deadlines.timeouts.idle,
                     ) => {}
                 Err(_) => return false,
@@ -379,7 +379,8 @@ impl ServerConnection {
                     Poll::Pending => ready!(self.downstream.deadlines.timer.poll(context)),
                 }
                 let idle = self.downstream.deadlines.timeouts.idle;
-                let is_delivering = delivery.is_delivering(self.downstream.stream.unacked_bytes(), idle);
+                let is_delivering =
+                    delivery.is_delivering(self.downstream.stream.transport.unacked_bytes(), idle);
                 if !(std::mem::take(&mut received_data) && delivery.has_recent_progress(idle)
                     || is_delivering)
                 {

@@ -236,7 +236,7 @@ impl Http2ServerConnection<'_> {
         // Keep the connection open until the client has received all data. A client sends frames while it
         // reads, and on a closed socket those frames would trigger a TCP reset.
         let is_delivering =
-            !self.has_failed && self.delivery.is_delivering(self.io.stream().unacked_bytes(), idle);
+            !self.has_failed && self.delivery.is_delivering(self.io.stream().transport.unacked_bytes(), idle);
         // The delivery may end just before the next check, so it counts as activity until then.
         if is_busy || std::mem::replace(&mut self.had_activity, is_delivering) || is_delivering {
             (self.idle_since, self.next_idle_check) = (now, now + idle.min(IDLE_MEMORY_RELEASE_DELAY));

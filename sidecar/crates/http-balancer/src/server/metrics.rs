@@ -66,33 +66,28 @@ const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// double the size of a scrape.
 const MAX_BACKENDS_WITH_BUCKETS: usize = 100;
 
+/// Exports a field of [`BackendCounters`].
+macro_rules! backend_counter {
+    ($metric:ident, $field:ident) => {
+        BackendMetric {
+            metric: &descriptors::$metric,
+            value: |backend| counter_value(&backend.metrics.$field),
+        }
+    };
+}
+
 static BACKEND_METRICS: [BackendMetric<BackendCounters>; 10] = [
-    BackendMetric { metric: &descriptors::RETRIES, value: |backend| counter_value(&backend.metrics.retries) },
-    BackendMetric {
-        metric: &descriptors::CONNECT_FAILURES,
-        value: |backend| counter_value(&backend.metrics.connect_failures),
-    },
-    BackendMetric {
-        metric: &descriptors::RESUMED_RESPONSES,
-        value: |backend| counter_value(&backend.metrics.resumed_responses),
-    },
-    BackendMetric { metric: &descriptors::HEDGES, value: |backend| counter_value(&backend.metrics.hedges) },
-    BackendMetric {
-        metric: &descriptors::HEDGE_WINS,
-        value: |backend| counter_value(&backend.metrics.hedge_wins),
-    },
+    backend_counter!(RETRIES, retries),
+    backend_counter!(CONNECT_FAILURES, connect_failures),
+    backend_counter!(RESUMED_RESPONSES, resumed_responses),
+    backend_counter!(HEDGES, hedges),
+    backend_counter!(HEDGE_WINS, hedge_wins),
     BackendMetric {
         metric: &descriptors::BACKEND_ACCEPTANCE,
         value: |backend| Some(MetricValue::Real(backend.acceptance())),
     },
-    BackendMetric {
-        metric: &descriptors::SENT_BYTES,
-        value: |backend| counter_value(&backend.metrics.bytes_sent),
-    },
-    BackendMetric {
-        metric: &descriptors::RECEIVED_BYTES,
-        value: |backend| counter_value(&backend.metrics.bytes_received),
-    },
+    backend_counter!(SENT_BYTES, bytes_sent),
+    backend_counter!(RECEIVED_BYTES, bytes_received),
     BackendMetric {
         metric: &descriptors::BACKEND_IN_FLIGHT,
         value: |backend| Some(MetricValue::Count(backend.in_flight() as u64)),

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
-use sidecar_http_types::message::{Framing, RequestEdits, RequestHead, ResponseHead, Trailers};
+use sidecar_http_types::message::{Framing, RequestEdits, RequestHead, ResponseHead};
 use sidecar_net::{
     Socket, Stream,
     buffer::{Buffer, SMALL_BUFFER_SIZE},
@@ -223,17 +223,6 @@ impl BufferedStream {
         }
     }
 
-    /// Ends the outgoing body on a transport that delimits bodies itself, such as an HTTP/2 stream.
-    pub(crate) fn end_body(&mut self, trailers: &Trailers) -> io::Result<()> {
-        self.transport.end_body(trailers)
-    }
-
-    /// Takes the trailers of the incoming body on a transport that delimits bodies itself, such as an HTTP/2
-    /// stream.
-    pub(crate) fn take_trailers(&mut self) -> io::Result<Trailers> {
-        self.transport.take_trailers()
-    }
-
     /// Queues a request head for a backend.
     pub(crate) fn write_request(&mut self, request: &RequestHead, edits: RequestEdits<'_>) {
         let is_tunnel = self.is_tunnel();
@@ -299,11 +288,6 @@ impl BufferedStream {
     /// Discards all buffered input and output.
     pub(crate) fn clear(&mut self) {
         (self.input, self.output) = (None, OutputBuffer::default());
-    }
-
-    /// Returns the number of written bytes that the peer has not acknowledged.
-    pub(crate) fn unacked_bytes(&self) -> usize {
-        self.transport.unacked_bytes()
     }
 
     /// Copies a small body into the output after a pending head. Returns the number of bytes copied, which is

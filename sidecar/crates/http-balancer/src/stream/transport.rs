@@ -21,7 +21,9 @@ use super::{
     mirror::MirroredBody,
 };
 
+#[derive(derive_more::From)]
 pub(crate) enum Transport {
+    #[from]
     Socket(Stream),
     /// The streams of an HTTP/2 client, served one after another.
     Http2Downstream(Box<DownstreamStream>),
@@ -152,11 +154,7 @@ impl Transport {
     pub(crate) fn poll_canceled(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match self {
             Self::Http2Downstream(downstream) => downstream.poll_canceled(context),
-            Self::Socket(_)
-            | Self::Http2Upstream(_)
-            | Self::Cached(_)
-            | Self::AppendedMd5(_)
-            | Self::Mirrored(_) => Poll::Pending,
+            _ => Poll::Pending,
         }
     }
 
@@ -178,6 +176,7 @@ impl Transport {
         }
     }
 
+    /// Takes the trailers of the incoming body on an HTTP/2 stream.
     pub(super) fn take_trailers(&mut self) -> io::Result<Trailers> {
         match self {
             Self::Http2Downstream(downstream) => downstream.take_trailers(),
@@ -251,29 +250,15 @@ impl Transport {
     pub(crate) fn as_upstream_stream(&self) -> Option<&UpstreamStream> {
         match self {
             Self::Http2Upstream(upstream) => Some(upstream),
-            Self::Socket(_)
-            | Self::Http2Downstream(_)
-            | Self::Cached(_)
-            | Self::AppendedMd5(_)
-            | Self::Mirrored(_) => None,
+            _ => None,
         }
     }
 
     pub(crate) fn socket(&self) -> Option<&Stream> {
         match self {
             Self::Socket(stream) => Some(stream),
-            Self::Http2Downstream(_)
-            | Self::Http2Upstream(_)
-            | Self::Cached(_)
-            | Self::AppendedMd5(_)
-            | Self::Mirrored(_) => None,
+            _ => None,
         }
-    }
-}
-
-impl From<Stream> for Transport {
-    fn from(stream: Stream) -> Self {
-        Self::Socket(stream)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::stream::http2::{Http2ClientConnection, UpstreamStream};
 
 /// A connection attempt whose result is shared by all requests waiting for it.
 type PendingConnection<O> = Shared<ConnectFuture<O>>;
-type ConnectFuture<O> = LocalBoxFuture<'static, Result<Rc<NewConnection<O>>, SharedConnectError>>;
+type ConnectFuture<O> = LocalBoxFuture<'static, Result<Rc<NewConnection<O>>, PoolError>>;
 
 /// A newly opened connection. `O` is the guard that counts it toward the backend's open connections.
 pub(crate) enum NewConnection<O> {
@@ -25,16 +25,17 @@ pub(crate) enum NewConnection<O> {
     Http1(Cell<Option<(Stream, O)>>),
 }
 
-/// A cloneable connect error, shared by all requests that waited for the connection.
-#[derive(Debug, Clone)]
-pub(crate) enum SharedConnectError {
+/// Why a connection to a backend could not be opened.
+pub(crate) enum PoolError {
     /// The backend is at its connection limit.
     LimitReached,
     /// The backend accepted the connection but did not send its SETTINGS within the idle timeout.
     SettingsTimeout,
-    Failed(io::ErrorKind, Rc<str>),
+    Failed(io::Error),
 }
 
+#[derive(educe::Educe)]
+#[educe(Default(bound(false)))]
 pub(crate) struct Http2Pool<O> {
     connections: RefCell<Vec<PooledHttp2Connection<O>>>,
     pending: RefCell<Option<WeakShared<ConnectFuture<O>>>>,
@@ -48,13 +49,20 @@ struct PooledHttp2Connection<O> {
     _open_guard: O,
 }
 
-impl<O> Default for Http2Pool<O> {
-    fn default() -> Self {
-        Self {
-            connections: RefCell::default(),
-            pending: RefCell::default(),
-            pending_handshakes: Rc::default(),
+impl PoolError {
+    /// Returns the error as every request that waited for the connection sees it, with only its kind and message.
+    pub(super) fn to_shared(&self) -> Self {
+        match self {
+            Self::LimitReached => Self::LimitReached,
+            Self::SettingsTimeout => Self::SettingsTimeout,
+            Self::Failed(error) => Self::Failed(io::Error::new(error.kind(), error.to_string())),
         }
+    }
+}
+
+impl Clone for PoolError {
+    fn clone(&self) -> Self {
+        self.to_shared()
     }
 }
 

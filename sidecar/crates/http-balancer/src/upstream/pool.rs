@@ -14,7 +14,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use crds::{config::BackendProtocol, mesh::EdgeProtocol, units::Address};
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use sidecar_core::balance::{AttemptOutcome, Backend, Liveness, OpenConnectionGuard};
 use sidecar_net as net;
 use sidecar_net::{
@@ -24,9 +24,10 @@ use sidecar_net::{
 };
 use tokio::{task::JoinSet, time::timeout};
 
+pub(super) use super::http2_pool::PoolError;
 use super::{
     hang_probe::{HangProbe, ProbeTarget},
-    http2_pool::{Http2Pool, NewConnection, SharedConnectError},
+    http2_pool::{Http2Pool, NewConnection},
 };
 use crate::{
     context::HasBackend,
@@ -130,15 +131,6 @@ pub(crate) struct UpstreamConnection {
     /// Counts this connection toward the backend's open connections. `None` for an HTTP/2 stream, because its
     /// shared connection is counted separately.
     pub(super) open_guard: Option<OpenConnectionGuard<BackendCounters>>,
-}
-
-/// Why a connection to a backend could not be opened.
-pub(crate) enum PoolError {
-    /// The backend is at its connection limit.
-    LimitReached,
-    /// The backend accepted the connection but did not send its SETTINGS within the idle timeout.
-    SettingsTimeout,
-    Failed(io::Error),
 }
 
 impl ConnectionPool {
@@ -313,7 +305,8 @@ impl ConnectionPool {
         excluded: &[Weak<Http2ClientConnection>],
         timeouts: Timeouts,
     ) -> Result<Box<UpstreamConnection>, PoolError> {
-        let open_shared = || Rc::clone(self).open_shared_connection(protocol, timeouts);
+        let open_shared =
+            || Rc::clone(self).open_shared_connection(protocol, timeouts).map_err(|error| error.to_shared());
         if exclusive
             && protocol != RequiredProtocol::Http1
             && let NewConnection::Http2(link) = &*open_shared().await?
@@ -343,7 +336,7 @@ impl ConnectionPool {
             } else {
                 self.http2.join_or_connect(|| open_shared().boxed_local()).await
             };
-            if matches!(opened, Err(SharedConnectError::LimitReached))
+            if matches!(opened, Err(PoolError::LimitReached))
                 && let Some((stream, reused)) = self.http2.acquire_any_stream()
             {
                 return Ok(UpstreamConnection::from_http2_stream(stream, reused));
@@ -370,7 +363,7 @@ impl ConnectionPool {
         self: Rc<Self>,
         protocol: RequiredProtocol,
         timeouts: Timeouts,
-    ) -> Result<Rc<NewConnection<OpenConnectionGuard<BackendCounters>>>, SharedConnectError> {
+    ) -> Result<Rc<NewConnection<OpenConnectionGuard<BackendCounters>>>, PoolError> {
         let negotiates = protocol != RequiredProtocol::Http2 && self.backend.tls.is_some();
         let offered = if negotiates { BackendProtocol::Auto } else { BackendProtocol::Http2 };
         let (stream, negotiated, open_guard) = self.open_stream(offered, &timeouts).await?;
@@ -406,10 +399,10 @@ impl ConnectionPool {
             // of counting a backend failure.
             Ok(Err(error)) if is_http2_speculative => {
                 self.backend.trigger_check();
-                Err(PoolError::Failed(error).into())
+                Err(PoolError::Failed(error))
             }
-            Ok(Err(error)) => Err(self.record_connect_failure(error, started).into()),
-            Err(_) => Err(SharedConnectError::SettingsTimeout),
+            Ok(Err(error)) => Err(self.record_connect_failure(error, started)),
+            Err(_) => Err(PoolError::SettingsTimeout),
         }
     }
 
@@ -586,39 +579,22 @@ impl UpstreamConnection {
     pub(super) fn new(stream: Stream, open_guard: OpenConnectionGuard<BackendCounters>) -> Box<Self> {
         let stream = BufferedStream::new(stream.into());
         let lease = TunnelLease::new(&stream);
-        Box::new(Self {
-            stream,
-            reused: false,
-            is_pinned: false,
-            expects_close: false,
-            lease,
-            open_guard: Some(open_guard),
-        })
+        Box::new(Self { lease, open_guard: Some(open_guard), ..Self::from_stream(stream) })
     }
 
     /// Wraps a stream that does not belong to any pool.
     pub(crate) fn unpooled(stream: BufferedStream) -> Box<Self> {
-        Box::new(Self {
-            stream,
-            reused: false,
-            is_pinned: false,
-            expects_close: false,
-            lease: None,
-            open_guard: None,
-        })
+        Box::new(Self::from_stream(stream))
+    }
+
+    fn from_stream(stream: BufferedStream) -> Self {
+        Self { stream, reused: false, is_pinned: false, expects_close: false, lease: None, open_guard: None }
     }
 
     /// Wraps an HTTP/2 stream. `reused` tells whether its connection has served requests before.
     pub(super) fn from_http2_stream(stream: UpstreamStream, reused: bool) -> Box<Self> {
         let stream = BufferedStream::new(Transport::Http2Upstream(Box::new(stream)));
-        Box::new(Self {
-            stream,
-            reused,
-            is_pinned: false,
-            expects_close: false,
-            lease: None,
-            open_guard: None,
-        })
+        Box::new(Self { reused, ..Self::from_stream(stream) })
     }
 
     pub(super) fn lease(&self) -> Option<&TunnelLease> {
@@ -637,26 +613,6 @@ impl UpstreamConnection {
     /// Returns `true` for an HTTP/1.1 connection, which can serve requests sequentially.
     fn is_poolable(&self) -> bool {
         self.open_guard.is_some()
-    }
-}
-
-impl From<SharedConnectError> for PoolError {
-    fn from(error: SharedConnectError) -> Self {
-        match error {
-            SharedConnectError::LimitReached => Self::LimitReached,
-            SharedConnectError::SettingsTimeout => Self::SettingsTimeout,
-            SharedConnectError::Failed(kind, cause) => Self::Failed(io::Error::new(kind, &*cause)),
-        }
-    }
-}
-
-impl From<PoolError> for SharedConnectError {
-    fn from(error: PoolError) -> Self {
-        match error {
-            PoolError::LimitReached => Self::LimitReached,
-            PoolError::SettingsTimeout => Self::SettingsTimeout,
-            PoolError::Failed(error) => Self::Failed(error.kind(), error.to_string().into()),
-        }
     }
 }
 

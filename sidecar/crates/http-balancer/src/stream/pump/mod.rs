@@ -39,7 +39,10 @@ use super::buffered_stream::BufferedStream;
 const CHUNKED_TERMINATOR: &[u8] = b"\r\n0\r\n\r\n";
 
 /// Transfers one body from a source to a sink.
+#[derive(educe::Educe)]
+#[educe(Default)]
 pub(crate) struct BodyPump {
+    #[educe(Default = BodyReadState::Done)]
     read_state: BodyReadState,
     /// Whether the source uses chunked encoding.
     source_is_chunked: bool,
@@ -64,6 +67,7 @@ pub(crate) struct BodyPump {
     /// Whether bytes that are still in the source's file or socket are waiting for the sink.
     is_source_held_back: bool,
     /// Size limit for a body of unknown length. A declared length is checked before the transfer starts.
+    #[educe(Default = u64::MAX)]
     max_bytes: u64,
     /// Bytes read so far of an HTTP/2 body of unknown length.
     unsized_body_bytes_read: u64,
@@ -102,7 +106,7 @@ enum BodyReadState {
 }
 
 /// How chunked encoding is translated between the source and the sink.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct ChunkingMode {
     /// Whether the source's chunks are decoded.
     decodes_chunks: bool,
@@ -125,29 +129,8 @@ impl BodyPump {
         Self {
             source_is_chunked: matches!(read_state, BodyReadState::Chunked(_)),
             source_is_http2: source.transport.is_http2_stream(),
-            source_and_sink_are_http2: false,
             read_state,
-            chunking: ChunkingMode { decodes_chunks: false, encodes_chunks: false, sink_is_chunked: false },
-            sendable_input_len: 0,
-            terminator_len: 0,
-            is_chunk_size_written: false,
-            bytes_sent: 0,
-            stall_guard: StallGuard::default(),
-            pipe: None,
-            splice_disabled: false,
-            is_source_held_back: false,
-            max_bytes: u64::MAX,
-            unsized_body_bytes_read: 0,
-            is_retryable: false,
-            pending_replay: Vec::new(),
-            replay: None,
-            unsent_tail: None,
-            has_bytes_after_body: false,
-            trailers: Trailers::default(),
-            finished: false,
-            is_continued: false,
-            tap: None,
-            chunk_signer: None,
+            ..Self::default()
         }
     }
 
@@ -617,7 +600,7 @@ impl BodyPump {
         match self.read_state {
             BodyReadState::UntilClose => {}
             BodyReadState::UntilEndStream | BodyReadState::AwaitingTrailers => {
-                self.trailers = source.take_trailers().map_err(PumpError::Source)?
+                self.trailers = source.transport.take_trailers().map_err(PumpError::Source)?
             }
             BodyReadState::Length(_) | BodyReadState::Chunked(_) | BodyReadState::Done => {
                 return Err(PumpError::Truncated);
@@ -706,7 +689,7 @@ impl BodyPump {
             return Ok(());
         }
         if sink.transport_delimits_body() {
-            return sink.end_body(&self.trailers);
+            return sink.transport.end_body(&self.trailers);
         }
         if self.chunking.encodes_chunks || self.chunking.sink_is_chunked && !self.trailers.is_empty() {
             for bytes in [&b"0\r\n"[..], self.trailers.as_bytes(), b"\r\n"] {

@@ -82,6 +82,7 @@ pub(crate) enum Shortcut {
     Block(Range<u64>),
 }
 
+#[derive(Default)]
 pub(crate) struct ReadPlanner {
     end: u64,
     /// The offset of the next byte for the client.
@@ -126,8 +127,9 @@ enum ResponseState {
     },
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 enum Shortcuts {
+    #[default]
     Allowed,
     PausedUntil(Instant),
     Impossible,
@@ -140,17 +142,10 @@ impl ReadPlanner {
             end: range.end,
             position: range.start,
             read_start: range.start,
-            unread_bytes: 0,
             boundary: range.end,
             local_end: range.start,
-            unreadable_end: 0,
-            failed_follows: 0,
-            responses: Vec::new(),
-            next_id: 0,
-            downloaded: Vec::new(),
             shortcuts: if can_choose_range { Shortcuts::Allowed } else { Shortcuts::Impossible },
-            block_bytes: None,
-            pace: PaceMeter::default(),
+            ..Self::default()
         }
     }
 
