@@ -29,24 +29,16 @@ use super::{
 
 const MAX_FORWARDED_FAULTS: usize = 4096;
 
-/// The type of a client request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Operation {
-    Get,
-    Put,
-    Delete,
-    List,
-    Watch,
-}
-
-impl Operation {
-    const ALL: [(Self, &str); 5] = [
-        (Self::Get, "get"),
-        (Self::Put, "put"),
-        (Self::Delete, "delete"),
-        (Self::List, "list"),
-        (Self::Watch, "watch"),
-    ];
+crds::named_enum! {
+    /// The type of a client request.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum Operation {
+        Get = "get",
+        Put = "put",
+        Delete = "delete",
+        List = "list",
+        Watch = "watch",
+    }
 }
 
 /// The counters of one store.
@@ -130,7 +122,7 @@ impl StoreStats {
         let count = |operation: Operation| self.requests[operation as usize].load(Ordering::Relaxed);
         let mut problems = self.problems.lock();
         problems.update_capacity(shortages, count(Operation::Put) + count(Operation::Delete));
-        problems.update_calls(Operation::ALL.into_iter().map(|(operation, _)| count(operation)).sum());
+        problems.update_calls(Operation::ALL.into_iter().map(count).sum());
         self.status.store(Arc::new(KvStatus { problems: problems.current(), ..status }));
         self.counters.store(Arc::new(counters));
     }
@@ -252,9 +244,9 @@ impl Collector for KvMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let current = self.0.lock().upgrade();
         let Some(stats) = current else { return Ok(()) };
-        let requests = Operation::ALL.map(|(operation, name)| {
+        let requests = Operation::ALL.map(|operation| {
             let count = stats.requests[operation as usize].load(Ordering::Relaxed);
-            ([("operation", name)], MetricValue::Count(count))
+            ([("operation", operation.name())], MetricValue::Count(count))
         });
         series::encode_family(&mut encoder, &REQUESTS, requests)?;
         let status = stats.status();

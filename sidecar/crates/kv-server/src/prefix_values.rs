@@ -25,23 +25,34 @@ pub type PrefixValues = Result<Arc<[(String, Bytes)]>, PrefixTooLarge>;
 #[error("more than {MAX_KEYS} keys or {MAX_MEBIBYTES} MiB")]
 pub struct PrefixTooLarge;
 
-/// Publishes a snapshot once the store is ready, and after each change. Runs until the receiver is dropped.
+/// Publishes the keys under `prefix` and their values.
 pub(super) async fn publish(
     local: Rc<LocalStore>,
     prefix: Box<str>,
-    mut reply: oneshot::Sender<watch::Receiver<PrefixValues>>,
+    reply: oneshot::Sender<watch::Receiver<PrefixValues>>,
 ) {
-    let snapshot = |node: &mut Node| node.readiness().is_ready().then(|| read(node, &prefix));
+    publish_snapshots(&local, &prefix, reply, |node, _| read(node, &prefix)).await;
+}
+
+/// Publishes a snapshot once the store is ready, and after each change under `prefix`. `take` also gets the previous
+/// snapshot. Runs until the receiver is dropped.
+pub(super) async fn publish_snapshots<T: PartialEq>(
+    local: &LocalStore,
+    prefix: &str,
+    mut reply: oneshot::Sender<watch::Receiver<T>>,
+    take: impl Fn(&Node, Option<&T>) -> T,
+) {
+    let snapshot = |node: &Node, last: Option<&T>| node.readiness().is_ready().then(|| take(node, last));
     let initial = tokio::select! {
-        initial = local.wait_for_prefix(&prefix, snapshot) => initial,
+        initial = local.wait_for_prefix(prefix, |node| snapshot(node, None)) => initial,
         () = reply.closed() => return,
     };
     let (sender, receiver) = watch::channel(initial);
     drop(reply.send(receiver));
-    let watcher = local.watch(&prefix);
+    let watcher = local.watch(prefix);
     loop {
         let changed = watcher.changed();
-        let current = snapshot(&mut local.node());
+        let current = snapshot(&local.node(), Some(&*sender.borrow()));
         if let Some(current) = current.filter(|current| *current != *sender.borrow()) {
             drop(sender.send_replace(current));
         }

@@ -68,6 +68,7 @@ impl From<&KvError> for Problem {
 }
 
 /// Manages the lifecycle of the optional key-value store.
+#[derive(Default)]
 pub struct KvService {
     metrics: KvMetrics,
     tls: tls::TlsStore,
@@ -105,14 +106,7 @@ pub struct PreparedKvConfig {
 
 impl KvService {
     pub fn new(metrics: KvMetrics) -> Self {
-        Self {
-            metrics,
-            tls: tls::TlsStore::default(),
-            state_dir: Arc::default(),
-            pod_volume: None,
-            running: None,
-            suspended: None,
-        }
+        Self { metrics, ..Self::default() }
     }
 
     /// Sets the source of the certificates presented to peers: the sidecar's identity, or watched files.
@@ -300,15 +294,13 @@ impl RunningStore {
                 drop(spawn_local(thread::run(local.into(), settings, directory, commands, readiness)));
             });
         }
-        let sources = prepared.peer_sources.clone();
-        let backends = prepared.discovered_peers.clone();
         Ok(Self {
             workers,
             store: Arc::new(KvHandle::new(sender)),
             ready,
             stats,
-            peer_sources: sources,
-            discovered_peers: backends,
+            peer_sources: prepared.peer_sources.clone(),
+            discovered_peers: prepared.discovered_peers.clone(),
         })
     }
 }

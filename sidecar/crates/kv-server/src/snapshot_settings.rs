@@ -9,11 +9,13 @@ use super::seal::SealKey;
 
 const POD_VOLUME_INTERVAL: Duration = Duration::from_secs(300);
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, educe::Educe)]
+#[educe(PartialEq)]
 pub(super) struct SnapshotSettings {
     pub(super) directory: PathBuf,
     pub(super) interval: Duration,
     /// Set for the pod's volume.
+    #[educe(PartialEq(ignore))]
     pub(super) key: Option<SealKey>,
 }
 
@@ -36,11 +38,5 @@ impl SnapshotSettings {
 
     pub(super) fn is_pod_volume(&self) -> bool {
         self.key.is_some()
-    }
-}
-
-impl PartialEq for SnapshotSettings {
-    fn eq(&self, other: &Self) -> bool {
-        (&self.directory, self.interval) == (&other.directory, other.interval)
     }
 }

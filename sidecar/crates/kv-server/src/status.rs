@@ -55,17 +55,22 @@ pub struct PeerStatus {
 }
 
 /// Whether the store has caught up with its group.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum SyncState {
     /// The initial sync is in progress.
     #[default]
+    #[display("syncing: still catching up with its peers")]
     Syncing,
+    #[display("synced")]
     Synced,
     /// The store has no peers.
+    #[display("alone: no peers")]
     Alone,
     /// The group is new: this store has contacted all peers, and none of them had finished its initial sync.
+    #[display("synced: the group is new")]
     NewGroup,
     /// The store is cut off from its peers, or reached no synced one in time. Keys may be missing.
+    #[display("cut off: no synced peer is reachable, so keys may be missing")]
     Unreachable,
 }
 
@@ -120,18 +125,6 @@ impl From<Readiness> for SyncState {
             Readiness::NewGroup => Self::NewGroup,
             Readiness::Unreachable => Self::Unreachable,
         }
-    }
-}
-
-impl fmt::Display for SyncState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Syncing => "syncing: still catching up with its peers",
-            Self::Synced => "synced",
-            Self::Alone => "alone: no peers",
-            Self::NewGroup => "synced: the group is new",
-            Self::Unreachable => "cut off: no synced peer is reachable, so keys may be missing",
-        })
     }
 }
 

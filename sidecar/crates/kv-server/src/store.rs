@@ -1,13 +1,17 @@
 //! A thread-safe handle to the store.
 
-use std::{sync::Arc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
-use gossip::WriteError;
-use tokio::sync::{mpsc, oneshot, watch};
+use gossip::{WriteCondition, WriteError};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::spawn_local,
+};
 
 use super::{
-    prefix_values::PrefixValues,
-    thread::{KeyListing, PreviouslySeenKey, StoreCommand},
+    local::LocalStore,
+    prefix_values::{self, PrefixValues},
+    thread::{self, KeyListing, PreviouslySeenKey, StoreCommand},
 };
 
 /// Reads and writes the store from any thread. Clones refer to the same store, and do not keep it running.
@@ -28,7 +32,8 @@ impl KvHandle {
 
     /// Returns the value of `key`, if any.
     pub async fn get(&self, key: &str) -> Result<Option<Arc<[u8]>>, StoreClosed> {
-        self.send_and_await_reply(|reply| StoreCommand::Get { key: key.into(), reply }).await
+        let key: Box<str> = key.into();
+        self.call(move |local, reply| drop(reply.send(thread::read_value(&local.node(), &key)))).await
     }
 
     pub async fn put(&self, key: &str, value: Vec<u8>) -> Result<Result<(), WriteError>, StoreClosed> {
@@ -42,7 +47,14 @@ impl KvHandle {
         value: Vec<u8>,
         ttl: Option<Duration>,
     ) -> Result<Result<(), WriteError>, StoreClosed> {
-        self.send_and_await_reply(|reply| StoreCommand::Put { key: key.into(), value, ttl, reply }).await
+        let key: Box<str> = key.into();
+        self.call(move |local, reply| {
+            let written =
+                local.node().put_with_ttl(local.now(), key.as_bytes(), &value, WriteCondition::Always, ttl);
+            local.on_node_changed();
+            drop(reply.send(written.map(drop)));
+        })
+        .await
     }
 
     /// Sets `key` with a TTL if it has no value, and waits until all connected peers have it. Returns the
@@ -53,7 +65,8 @@ impl KvHandle {
         value: Vec<u8>,
         ttl: Duration,
     ) -> Result<Result<usize, WriteError>, StoreClosed> {
-        self.send_and_await_reply(|reply| StoreCommand::PutIfAbsent { key: key.into(), value, ttl, reply })
+        let key: Box<str> = key.into();
+        self.spawn(move |local, reply| thread::put_if_absent_and_replicate(local, key, value, ttl, reply))
             .await
     }
 
@@ -62,7 +75,8 @@ impl KvHandle {
     /// First waits until the store has synced with its peers or timed out, because an unsynced store could
     /// return an outdated value.
     pub async fn watch(&self, key: &str) -> Result<watch::Receiver<Option<Arc<[u8]>>>, StoreClosed> {
-        self.send_and_await_reply(|reply| StoreCommand::WatchKey { key: key.into(), reply }).await
+        let key: Box<str> = key.into();
+        self.spawn(move |local, reply| thread::publish_value_on_change(local, key, reply)).await
     }
 
     /// Like [`Self::watch`], for a sorted list of up to `max_keys` keys with `prefix`. If more keys exist,
@@ -74,11 +88,9 @@ impl KvHandle {
         known_keys: Arc<[PreviouslySeenKey]>,
         max_keys: usize,
     ) -> Result<watch::Receiver<KeyListing>, StoreClosed> {
-        self.send_and_await_reply(|reply| StoreCommand::WatchPrefix {
-            prefix: prefix.into(),
-            known_keys,
-            max_keys,
-            reply,
+        let prefix: Box<str> = prefix.into();
+        self.spawn(move |local, reply| {
+            thread::publish_key_listings(local, prefix, known_keys, max_keys, reply)
         })
         .await
     }
@@ -88,7 +100,8 @@ impl KvHandle {
         &self,
         prefix: &str,
     ) -> Result<watch::Receiver<PrefixValues>, StoreClosed> {
-        self.send_and_await_reply(|reply| StoreCommand::WatchValues { prefix: prefix.into(), reply }).await
+        let prefix: Box<str> = prefix.into();
+        self.spawn(move |local, reply| prefix_values::publish(local, prefix, reply)).await
     }
 
     pub(super) fn send(&self, command: StoreCommand) {
@@ -97,12 +110,22 @@ impl KvHandle {
         }
     }
 
-    async fn send_and_await_reply<T>(
+    /// Like [`Self::call`], for a task that may outlive its reply.
+    async fn spawn<T: Send + 'static, F: Future<Output = ()> + 'static>(
         &self,
-        command: impl FnOnce(oneshot::Sender<T>) -> StoreCommand,
+        task: impl FnOnce(Rc<LocalStore>, oneshot::Sender<T>) -> F + Send + 'static,
+    ) -> Result<T, StoreClosed> {
+        self.call(move |local, reply| drop(spawn_local(task(local, reply)))).await
+    }
+
+    /// Runs `call` on the store thread and waits for its reply. It may fail to reply if the caller has given up.
+    async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(Rc<LocalStore>, oneshot::Sender<T>) + Send + 'static,
     ) -> Result<T, StoreClosed> {
         let (reply, response) = oneshot::channel();
-        self.commands.send(command(reply)).map_err(|_| StoreClosed)?;
+        let command = StoreCommand::Call(Box::new(move |local| call(local, reply)));
+        self.commands.send(command).map_err(|_| StoreClosed)?;
         response.await.map_err(|_| StoreClosed)
     }
 }

@@ -33,7 +33,7 @@ use super::{
     keep_alive::KeepAlive,
     local::LocalStore,
     peers::{PeerManager, TcpNetwork},
-    prefix_values::{self, PrefixValues},
+    prefix_values::publish_snapshots,
     settings::{PeerSettings, StoreSettings},
     snapshot_settings::SnapshotSettings,
     snapshotter::Snapshotter,
@@ -41,9 +41,6 @@ use super::{
 
 /// Just below the shortest gossip round, so that each round publishes the store's status.
 const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(750);
-
-/// Delay before listing a prefix after a change, so that related changes are coalesced.
-const LISTING_DEBOUNCE: Duration = Duration::from_millis(100);
 
 type OptionalValue = Option<Arc<[u8]>>;
 type SortedKeyList = Arc<[String]>;
@@ -75,39 +72,8 @@ pub(super) enum StoreCommand {
     /// Sets the backends that `/backends` reports.
     SetBackends(Vec<ListenerBackends>),
     Lifecycle(LifecycleCommand),
-    Get {
-        key: Box<str>,
-        reply: oneshot::Sender<OptionalValue>,
-    },
-    Put {
-        key: Box<str>,
-        value: Vec<u8>,
-        ttl: Option<Duration>,
-        reply: oneshot::Sender<Result<(), WriteError>>,
-    },
-    /// Sets a key if it has no value, and replies once the connected peers have it.
-    PutIfAbsent {
-        key: Box<str>,
-        value: Vec<u8>,
-        ttl: Duration,
-        reply: oneshot::Sender<Result<usize, WriteError>>,
-    },
-    WatchKey {
-        key: Box<str>,
-        reply: oneshot::Sender<watch::Receiver<OptionalValue>>,
-    },
-    WatchPrefix {
-        prefix: Box<str>,
-        /// Keys that the caller has seen before. They take priority over other keys if there are more than
-        /// `max_keys`.
-        known_keys: Arc<[PreviouslySeenKey]>,
-        max_keys: usize,
-        reply: oneshot::Sender<watch::Receiver<KeyListing>>,
-    },
-    WatchValues {
-        prefix: Box<str>,
-        reply: oneshot::Sender<watch::Receiver<PrefixValues>>,
-    },
+    /// Runs a call of a [`KvHandle`](super::KvHandle) on the store thread.
+    Call(Box<dyn FnOnce(Rc<LocalStore>) + Send>),
 }
 
 /// A command that may wait for the disk. These run one at a time while the store keeps serving.
@@ -215,7 +181,6 @@ async fn run_timers(local: Rc<LocalStore>, peers: Rc<PeerManager>) {
     Rc::clone(&peers).run(publish_if_due).await;
 }
 
-/// Executes a command. Failures to reply are ignored, since the caller may have given up.
 fn handle_command(
     local: &Rc<LocalStore>,
     peers: &Rc<PeerManager>,
@@ -230,29 +195,7 @@ fn handle_command(
         }
         StoreCommand::AcceptPeers(queue) => drop(spawn_local(Rc::clone(peers).accept(queue))),
         StoreCommand::SetBackends(listeners) => drop(local.listener_backends.replace(listeners)),
-        StoreCommand::Get { key, reply } => drop(reply.send(read_value(&local.node(), &key))),
-        StoreCommand::Put { key, value, ttl, reply } => {
-            let written =
-                local.node().put_with_ttl(local.now(), key.as_bytes(), &value, WriteCondition::Always, ttl);
-            local.on_node_changed();
-            drop(reply.send(written.map(drop)));
-        }
-        StoreCommand::PutIfAbsent { key, value, ttl, reply } => {
-            drop(spawn_local(put_if_absent_and_replicate(Rc::clone(local), key, value, ttl, reply)));
-        }
-        StoreCommand::WatchKey { key, reply } => {
-            let name = key.clone();
-            let version = move |node: &Node| node.get(name.as_bytes()).map(|value| value.version);
-            let name = key.clone();
-            let value = move |node: &Node| read_value(node, &name);
-            drop(spawn_local(publish_value_on_change(Rc::clone(local), key, version, value, reply)));
-        }
-        StoreCommand::WatchValues { prefix, reply } => {
-            drop(spawn_local(prefix_values::publish(Rc::clone(local), prefix, reply)));
-        }
-        StoreCommand::WatchPrefix { prefix, known_keys, max_keys, reply } => {
-            drop(spawn_local(publish_key_listings(Rc::clone(local), prefix, known_keys, max_keys, reply)));
-        }
+        StoreCommand::Call(call) => call(Rc::clone(local)),
     }
 }
 
@@ -419,7 +362,7 @@ async fn replicate_and_snapshot(
     tokio::join!(OptionFuture::from(snapshot), handover);
 }
 
-async fn put_if_absent_and_replicate(
+pub(super) async fn put_if_absent_and_replicate(
     local: Rc<LocalStore>,
     key: Box<str>,
     value: Vec<u8>,
@@ -442,7 +385,7 @@ async fn put_if_absent_and_replicate(
     }
 }
 
-fn read_value(node: &Node, key: &str) -> OptionalValue {
+pub(super) fn read_value(node: &Node, key: &str) -> OptionalValue {
     node.get(key.as_bytes()).map(|value| Arc::from(value.bytes))
 }
 
@@ -468,78 +411,51 @@ fn select_keys_to_list(node: &Node, prefix: &str, listed: &[String], max_keys: u
 
 /// Publishes the list of keys with `prefix`, initially and after changes. Listing keys is slower than writing
 /// them, so several writes are coalesced into one update.
-async fn publish_key_listings(
+pub(super) async fn publish_key_listings(
     local: Rc<LocalStore>,
     prefix: Box<str>,
     seen_keys: Arc<[PreviouslySeenKey]>,
     max_keys: usize,
-    mut reply: oneshot::Sender<watch::Receiver<KeyListing>>,
+    reply: oneshot::Sender<watch::Receiver<KeyListing>>,
 ) {
-    let is_ready = |node: &mut Node| node.readiness().is_ready().then_some(());
-    tokio::select! {
-        () = local.wait_for_prefix(&prefix, is_ready) => {}
-        () = reply.closed() => return,
-    }
-    let listing = |listed: &[String]| {
-        let node = local.node();
+    let initial_keys: SortedKeyList = seen_keys.iter().map(|seen| seen.key.clone()).collect();
+    publish_snapshots(&local, &prefix, reply, |node, last: Option<&KeyListing>| {
         let now = local.now();
+        let listed = last.map_or(&initial_keys, |last| &last.keys);
         let deleted = seen_keys
             .iter()
-            .filter(|seen_keys| node.was_deleted(now, seen_keys.key.as_bytes(), seen_keys.existed_at_millis));
+            .filter(|seen| node.was_deleted(now, seen.key.as_bytes(), seen.existed_at_millis));
         KeyListing {
-            keys: select_keys_to_list(&node, &prefix, listed, max_keys),
-            deleted_keys: deleted.map(|seen_keys| seen_keys.key.clone()).collect(),
+            keys: select_keys_to_list(node, &prefix, listed, max_keys),
+            deleted_keys: deleted.map(|seen| seen.key.clone()).collect(),
         }
-    };
-    let initial_keys: Vec<String> = seen_keys.iter().map(|seen_keys| seen_keys.key.clone()).collect();
-    let (sender, receiver) = watch::channel(listing(&initial_keys));
-    drop(reply.send(receiver));
-    let watcher = local.watch(&prefix);
-    loop {
-        let changed = watcher.changed();
-        let listed = sender.borrow().clone();
-        let is_ready = local.node().readiness().is_ready();
-        let now = if is_ready { listing(&listed.keys) } else { listed };
-        sender.send_if_modified(|listed| {
-            let is_new = *listed != now;
-            *listed = now;
-            is_new
-        });
-        let next = async {
-            changed.await;
-            sleep(LISTING_DEBOUNCE).await;
-        };
-        tokio::select! {
-            () = next => {}
-            () = sender.closed() => return,
-        }
-    }
+    })
+    .await;
 }
 
-/// Publishes the result of `value` initially, and again whenever the result of `version` changes. Runs until
-/// the receiver is dropped. Nothing is published while the store is not ready, such as right after it joins
-/// another peer group.
-async fn publish_value_on_change<V: PartialEq, T>(
+/// Publishes the value of `key` initially, and again whenever its version changes. Runs until the receiver is
+/// dropped. Nothing is published while the store is not ready, such as right after it joins another peer group.
+pub(super) async fn publish_value_on_change(
     local: Rc<LocalStore>,
-    prefix: Box<str>,
-    version: impl Fn(&Node) -> V,
-    value: impl Fn(&Node) -> T,
-    mut reply: oneshot::Sender<watch::Receiver<T>>,
+    key: Box<str>,
+    mut reply: oneshot::Sender<watch::Receiver<OptionalValue>>,
 ) {
-    let version = |node: &mut Node| node.readiness().is_ready().then(|| version(node));
+    let version = |node: &mut Node| {
+        node.readiness().is_ready().then(|| node.get(key.as_bytes()).map(|value| value.version))
+    };
     let mut last_version = tokio::select! {
-        version = local.wait_for_prefix(&prefix, version) => version,
+        version = local.wait_for_prefix(&key, version) => version,
         () = reply.closed() => return,
     };
-    let (sender, receiver) = watch::channel(value(&local.node()));
+    let (sender, receiver) = watch::channel(read_value(&local.node(), &key));
     drop(reply.send(receiver));
     loop {
         let changed =
-            local.wait_for_prefix(&prefix, |node| version(node).filter(|version| *version != last_version));
+            local.wait_for_prefix(&key, |node| version(node).filter(|version| *version != last_version));
         tokio::select! {
             version = changed => last_version = version,
             () = sender.closed() => return,
         }
-        sender.send_replace(value(&local.node()));
+        sender.send_replace(read_value(&local.node(), &key));
     }
 }
