@@ -42,3 +42,7 @@ http:
     connectionWindow: 1Gi
     pingInterval: 1s
     pingTimeout: 1ms
+- name: hedged
+  port: 8084
+  sites: [{name: a, backends: [{addresses: ["10.0.0.1:80"]}]}]
+  hedging: {grpcMethods: [a.B/Get, a.B/*, /a.B/Get, a.B.Get]}

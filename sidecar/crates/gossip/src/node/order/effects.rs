@@ -2,12 +2,13 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use super::Order;
 use crate::{
     clock::{Now, Timestamp},
     node::{Node, expiry::Lease, output::ConnectionId},
     store::EntryId,
     version::Version,
-    wire::EntryBatch,
+    wire::{EntryBatch, Position},
 };
 
 /// Writes that replace more than this at a time cannot be taken back.
@@ -40,6 +41,15 @@ pub(super) struct Undo {
     key: Box<[u8]>,
     written: Version,
     replaced: Option<(Version, Box<[u8]>, Option<Lease>)>,
+}
+
+/// The effects that a former primary has sent, but whose acknowledgments it has not awaited.
+#[derive(Debug)]
+pub(super) struct Handover {
+    pub(super) successor: Option<u64>,
+    pub(super) committed: Position,
+    pub(super) end: Position,
+    pub(super) undo: Vec<Undo>,
 }
 
 /// The entries of a batch and then its messages, split into parts that fit into a frame.
@@ -110,8 +120,29 @@ impl Node {
         self.order.effects.undo.push(undo);
     }
 
+    /// Takes back the unacknowledged effects, unless the chosen successor begins its term with them.
+    pub(super) fn settle_handover(&mut self) {
+        let Order { term, base, .. } = self.order;
+        let is_decided = |handover: &mut Handover| {
+            handover
+                .successor
+                .is_none_or(|peer| term > handover.end.term && (base.is_some() || term.primary != peer))
+        };
+        let Some(Handover { successor, committed, end, undo }) = self.order.handover.take_if(is_decided)
+        else {
+            return;
+        };
+        if successor.is_some() && base == Some(end) {
+            return self.order.effects.discard(undo);
+        }
+        self.undo(undo);
+        if self.order.position == end {
+            self.order.position = committed;
+        }
+    }
+
     /// Takes back effects, except those that a peer's write has replaced since.
-    pub(super) fn undo(&mut self, records: Vec<Undo>) {
+    fn undo(&mut self, records: Vec<Undo>) {
         #[cfg(test)]
         if crate::simulation::Invariant::DeposedPrimaryUndoesEffects.is_broken() {
             return self.order.effects.discard(records);

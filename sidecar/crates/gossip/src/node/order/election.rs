@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Order, PATIENCE, PING_INTERVAL, effects::Undo, primary::Primary};
+use super::{PATIENCE, PING_INTERVAL, primary::Primary};
 use crate::{
     clock::Now,
     node::{Node, output::ConnectionId},
@@ -28,15 +28,6 @@ pub(super) struct Survey {
     /// Whether the peer on each connection hears a primary.
     answers: BTreeMap<ConnectionId, bool>,
     pleaded_at: Duration,
-}
-
-/// The effects that a former primary has sent, but whose acknowledgments it has not awaited.
-#[derive(Debug)]
-pub(super) struct Handover {
-    pub(super) successor: Option<u64>,
-    pub(super) committed: Position,
-    pub(super) end: Position,
-    pub(super) undo: Vec<Undo>,
 }
 
 impl Node {
@@ -162,27 +153,6 @@ impl Node {
         self.order.is_skipped = true;
         self.order.survey_after = self.order.awake + PATIENCE;
         self.order.needed_until = self.order.awake + MAX_HANDOVER_WAIT;
-    }
-
-    /// Takes back the unacknowledged effects, unless the chosen successor begins its term with them.
-    pub(super) fn settle_handover(&mut self) {
-        let Order { term, base, .. } = self.order;
-        let is_decided = |handover: &mut Handover| {
-            handover
-                .successor
-                .is_none_or(|peer| term > handover.end.term && (base.is_some() || term.primary != peer))
-        };
-        let Some(Handover { successor, committed, end, undo }) = self.order.handover.take_if(is_decided)
-        else {
-            return;
-        };
-        if successor.is_some() && base == Some(end) {
-            return self.order.effects.discard(undo);
-        }
-        self.undo(undo);
-        if self.order.position == end {
-            self.order.position = committed;
-        }
     }
 
     pub(super) fn handle_resignation(&mut self, now: Now, is_successor: bool, usual_delay: Duration) {

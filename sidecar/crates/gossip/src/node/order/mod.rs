@@ -15,8 +15,8 @@ mod replica;
 use std::{net::SocketAddr, time::Duration};
 
 use self::{
-    effects::Effects,
-    election::{Handover, Survey},
+    effects::{Effects, Handover},
+    election::Survey,
     follower::Following,
     messages::Messages,
     outbox::Outbox,

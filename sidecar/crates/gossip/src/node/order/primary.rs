@@ -8,8 +8,7 @@ use std::{
 
 use super::{
     MAX_MESSAGE_BYTES, PATIENCE, PING_INTERVAL, TICK_INTERVAL,
-    effects::{EncodedEffects, Part, Undo, time_to_apply},
-    election::Handover,
+    effects::{EncodedEffects, Handover, Part, Undo, time_to_apply},
     follower::CatchUp,
     outbox::{Request, RequestId},
     replica::{MAX_EXTRA_DELAY, Replica},
