@@ -39,20 +39,17 @@ pub(super) enum IssueCertError {
     Sign(#[from] SignError),
 }
 
-/// The `cause` label of a rejected certificate request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum RejectionCause {
-    Token,
-    Pod,
-    Request,
-    Busy,
-    ApiServer,
-    Authority,
-}
-
-impl RejectionCause {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Token, Self::Pod, Self::Request, Self::Busy, Self::ApiServer, Self::Authority];
+crds::named_enum! {
+    /// The `cause` label of a rejected certificate request.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
+    pub(super) enum RejectionCause {
+        Token,
+        Pod,
+        Request,
+        Busy,
+        ApiServer,
+        Authority,
+    }
 }
 
 impl IssueCertError {

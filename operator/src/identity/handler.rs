@@ -69,7 +69,7 @@ async fn handle_certificate_request(
     let metrics = &shared.state.metrics;
     match issue_certificate(&shared, request).await {
         Ok(chain) => {
-            metrics.record_issued();
+            metrics.issued.inc();
             ([(header::CONTENT_TYPE, "application/pem-certificate-chain")], chain).into_response()
         }
         Err(error) => {

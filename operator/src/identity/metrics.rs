@@ -48,10 +48,12 @@ crds::metrics! {
 }
 
 /// Counts issued certificates and rejected requests.
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub struct IssuerMetrics {
-    issued: Counter,
+    pub(super) issued: Counter,
     rejected: Family<[(&'static str, RejectionCause); 1], Counter>,
+    #[educe(Default = Histogram::new(exponential_buckets(0.01, 4.0, 5)))]
     pub(super) address_wait: Histogram,
     last_logged: Mutex<HashMap<RejectionCause, Instant>>,
 }
@@ -59,7 +61,7 @@ pub struct IssuerMetrics {
 impl IssuerMetrics {
     /// Registers the metrics. Call this once per process.
     pub fn register(registry: &mut Registry, signer: &IdentitySigner) -> Self {
-        let metrics = Self::new();
+        let metrics = Self::default();
         // Initialize every series to 0. Otherwise the first increment would not show up as an increase.
         for cause in RejectionCause::ALL {
             drop(metrics.rejected.get_or_create(&[("cause", cause)]));
@@ -69,19 +71,6 @@ impl IssuerMetrics {
         ADDRESS_WAIT.register(registry, metrics.address_wait.clone());
         CA_EXPIRY.register(registry, signer.ca_expiry.clone());
         metrics
-    }
-
-    fn new() -> Self {
-        Self {
-            issued: Counter::default(),
-            rejected: Family::default(),
-            address_wait: Histogram::new(exponential_buckets(0.01, 4.0, 5)),
-            last_logged: Mutex::default(),
-        }
-    }
-
-    pub(super) fn record_issued(&self) {
-        self.issued.inc();
     }
 
     pub(super) fn record_rejection(&self, rejection: &IssueCertError) {
@@ -112,7 +101,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn logs_each_cause_once_per_minute() {
-        let metrics = IssuerMetrics::new();
+        let metrics = IssuerMetrics::default();
         assert!(metrics.should_log(RejectionCause::Token) && metrics.should_log(RejectionCause::Pod));
         assert!(!metrics.should_log(RejectionCause::Token));
         tokio::time::advance(LOG_INTERVAL).await;

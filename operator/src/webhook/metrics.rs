@@ -11,37 +11,32 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// The outcome of an admission request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum AdmissionOutcome {
-    Injected,
-    /// The pod already had the sidecar from an earlier webhook call.
-    Kept,
-    Skipped,
-    /// The pod would have been denied, but its namespace is warn-only.
-    Warned,
-    Denied,
-    /// The policies could not be read.
-    Failed,
+crds::named_enum! {
+    /// The outcome of an admission request.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
+    pub(super) enum AdmissionOutcome {
+        Injected,
+        /// The pod already had the sidecar from an earlier webhook call.
+        Kept,
+        Skipped,
+        /// The pod would have been denied, but its namespace is warn-only.
+        Warned,
+        Denied,
+        /// The policies could not be read.
+        Failed,
+    }
 }
 
-/// The reason that a request got an HTTP error instead of an AdmissionReview.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum RejectionReason {
-    ContentType,
-    TooLarge,
-    Malformed,
-    Slow,
-    Busy,
-}
-
-impl AdmissionOutcome {
-    const ALL: [Self; 6] =
-        [Self::Injected, Self::Kept, Self::Skipped, Self::Warned, Self::Denied, Self::Failed];
-}
-
-impl RejectionReason {
-    const ALL: [Self; 5] = [Self::ContentType, Self::TooLarge, Self::Malformed, Self::Slow, Self::Busy];
+crds::named_enum! {
+    /// The reason that a request got an HTTP error instead of an AdmissionReview.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
+    pub(super) enum RejectionReason {
+        ContentType,
+        TooLarge,
+        Malformed,
+        Slow,
+        Busy,
+    }
 }
 
 crds::metrics! {
@@ -74,25 +69,21 @@ crds::metrics! {
 }
 
 /// Admission counters and latency.
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub struct WebhookMetrics {
     admissions: Family<[(&'static str, AdmissionOutcome); 1], Counter>,
     rejections: Family<[(&'static str, RejectionReason); 1], Counter>,
     pub(super) uncached_policy_reads: Counter,
     pub(super) in_flight: Gauge,
+    #[educe(Default = Histogram::new(exponential_buckets(0.000_1, 2.0, 16)))]
     pub(super) duration: Histogram,
 }
 
 impl WebhookMetrics {
     /// Registers the metrics. Call this once per process.
     pub fn register(registry: &mut Registry) -> Self {
-        let metrics = Self {
-            admissions: Family::default(),
-            rejections: Family::default(),
-            uncached_policy_reads: Counter::default(),
-            in_flight: Gauge::default(),
-            duration: Histogram::new(exponential_buckets(0.000_1, 2.0, 16)),
-        };
+        let metrics = Self::default();
         // Initialize every series to zero, or its first increment would not show up as an increase.
         for outcome in AdmissionOutcome::ALL {
             drop(metrics.admissions.get_or_create(&[("outcome", outcome)]));

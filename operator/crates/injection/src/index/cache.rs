@@ -46,6 +46,8 @@ pub struct CacheChange<T> {
 }
 
 /// Parsed objects of one kind, keyed by namespace and name.
+#[derive(educe::Educe)]
+#[educe(Default(bound(false)))]
 pub struct WatchCache<T> {
     inner: RwLock<CacheInner<T>>,
     synced: watch::Sender<bool>,
@@ -53,6 +55,8 @@ pub struct WatchCache<T> {
 
 type ObjectsByNamespace<T> = HashMap<String, HashMap<String, Arc<T>>>;
 
+#[derive(educe::Educe)]
+#[educe(Default(bound(false)))]
 struct CacheInner<T> {
     objects: ObjectsByNamespace<T>,
     /// The revision of each non-empty namespace. Every change assigns a new value, and old values are never
@@ -61,20 +65,6 @@ struct CacheInner<T> {
     last_revision: u64,
     /// Buffers the objects of a relist until it is complete.
     relist_buffer: ObjectsByNamespace<T>,
-}
-
-impl<T> Default for WatchCache<T> {
-    fn default() -> Self {
-        Self {
-            inner: RwLock::new(CacheInner {
-                objects: ObjectsByNamespace::new(),
-                revisions: HashMap::new(),
-                last_revision: 0,
-                relist_buffer: ObjectsByNamespace::new(),
-            }),
-            synced: watch::Sender::new(false),
-        }
-    }
 }
 
 impl<T: PartialEq> WatchCache<T> {

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    ops::Deref,
     sync::Arc,
 };
 
@@ -13,7 +12,8 @@ use parking_lot::Mutex;
 const MIN_LOOKUPS_PER_SWEEP: usize = 64;
 
 /// A reference-counted map of a pod's labels or annotations.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, derive_more::Deref)]
+#[deref(forward)]
 pub struct MetadataMap(Arc<BTreeMap<String, String>>);
 
 /// Deduplicates the [`MetadataMap`]s of cached pods.
@@ -41,14 +41,6 @@ impl MetadataInterner {
         }
         state.maps.insert(map.clone());
         map
-    }
-}
-
-impl Deref for MetadataMap {
-    type Target = BTreeMap<String, String>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
     }
 }
 

@@ -3,8 +3,6 @@
 //! A digest covers only the fields that the controller owns. Edits to those fields are reverted, while labels
 //! and keys added by other managers are ignored, so controllers do not fight over them.
 
-use std::fmt;
-
 use crds::{
     config::SidecarConfig,
     names::{self, KV_PEERS_PORT, annotations, labels},
@@ -22,23 +20,15 @@ use sha2::{Digest as _, Sha256};
 
 pub type Digest = [u8; 32];
 
-/// A kind of object that the controller applies. Variants are in apply order, so an object exists before the
-/// RBAC rules that refer to it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum OwnedKind {
-    ConfigMap,
-    Service,
-    Role,
-    RoleBinding,
-}
-
-impl OwnedKind {
-    pub const ALL: [Self; 4] = [Self::ConfigMap, Self::Service, Self::Role, Self::RoleBinding];
-}
-
-impl fmt::Display for OwnedKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
+crds::named_enum! {
+    /// A kind of object that the controller applies. Variants are in apply order, so an object exists before the
+    /// RBAC rules that refer to it.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
+    pub enum OwnedKind {
+        ConfigMap,
+        Service,
+        Role,
+        RoleBinding,
     }
 }
 

@@ -35,6 +35,8 @@ use crate::{
 };
 
 /// The cached cluster state, which the watches keep up to date.
+#[derive(educe::Educe)]
+#[educe(Default)]
 pub struct Index {
     pub policies: WatchCache<PolicyInfo>,
     /// ClusterSidecarPolicies, keyed by name only. Empty if their CRD is not installed.
@@ -75,6 +77,7 @@ pub struct Index {
     /// Health of the API server and of the watches that feed this index.
     pub api_health: Arc<ApiServerHealth>,
     /// Namespaces whose pods are never injected.
+    #[educe(Default = vec![SYSTEM_NAMESPACE.to_owned()])]
     excluded_namespaces: Vec<String>,
 }
 
@@ -87,41 +90,6 @@ pub struct NetworkSources {
     pub(super) service_ranges: WatchCache<Vec<IpNetwork>>,
     pub nodes: WatchCache<Vec<IpNetwork>>,
     pub current: ArcSwap<ClusterNetworks>,
-}
-
-impl Default for Index {
-    fn default() -> Self {
-        Self {
-            policies: WatchCache::default(),
-            cluster_policies: WatchCache::default(),
-            services: WatchCache::default(),
-            endpoint_slices: WatchCache::default(),
-            namespaces: WatchCache::default(),
-            pods: WatchCache::default(),
-            addresses: AddressIndex::default(),
-            interner: MetadataInterner::default(),
-            nodes: WatchCache::default(),
-            networks: NetworkSources::default(),
-            compute_quotas: WatchCache::default(),
-            limit_ranges: WatchCache::default(),
-            http_routes: WatchCache::default(),
-            grpc_routes: WatchCache::default(),
-            reference_grants: WatchCache::default(),
-            config_maps: WatchCache::default(),
-            kv_services: WatchCache::default(),
-            roles: WatchCache::default(),
-            role_bindings: WatchCache::default(),
-            effective_policy_cache: EffectivePolicyCache::default(),
-            pods_by_policy: PodsByNamespace::default(),
-            sidecar_reports: WatchCache::default(),
-            cluster: Arc::default(),
-            work_queue: WorkQueue::default(),
-            config_maps_changed: Notify::new(),
-            pod_relist_requested: Notify::new(),
-            api_health: Arc::default(),
-            excluded_namespaces: vec![SYSTEM_NAMESPACE.to_owned()],
-        }
-    }
 }
 
 impl Index {

@@ -1,8 +1,6 @@
 //! Computes the sidecar's resources. Pod annotations take precedence over the policy, and defaults are
 //! adjusted to fit explicit values.
 
-use std::fmt;
-
 use crds::{
     names::annotations,
     policy::{CacheSpec, Resources, SidecarPolicy, SidecarPolicySpec},
@@ -245,16 +243,12 @@ fn resolve_memory(
 }
 
 /// A quantity set explicitly in a policy or annotation, with its source for error messages.
+#[derive(derive_more::Display)]
+#[display("{source} ({quantity})")]
 struct ConfiguredQuantity {
     quantity: Quantity,
     /// The annotation or field that sets the quantity.
     source: String,
-}
-
-impl fmt::Display for ConfiguredQuantity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.source, self.quantity)
-    }
 }
 
 fn check_request_within_limit(

@@ -2,13 +2,9 @@
 
 use std::{collections::HashMap, hash::Hash};
 
+#[derive(educe::Educe)]
+#[educe(Default(bound(false)))]
 pub(super) struct MultiMap<K, V>(HashMap<K, Vec<V>>);
-
-impl<K, V> Default for MultiMap<K, V> {
-    fn default() -> Self {
-        Self(HashMap::new())
-    }
-}
 
 impl<K: Hash + Eq, V: PartialEq> MultiMap<K, V> {
     pub(super) fn get(&self, key: &K) -> &[V] {

@@ -7,8 +7,6 @@ mod retry;
 mod rule;
 mod session;
 
-use std::fmt;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::core::DeserializeGuard;
 use serde::{Deserialize, Serialize};
@@ -31,7 +29,8 @@ pub enum RouteKind {
 }
 
 /// Identifies a route in the index.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
+#[display("{} {key}", kind.as_str())]
 pub struct RouteId {
     pub kind: RouteKind,
     pub key: ObjectKey,
@@ -85,12 +84,6 @@ impl RouteKind {
             Self::Http => "HTTPRoute",
             Self::Grpc => "GRPCRoute",
         }
-    }
-}
-
-impl fmt::Display for RouteId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind.as_str(), self.key)
     }
 }
 
