@@ -106,15 +106,11 @@ impl RetiredCa {
     fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self, CertError> {
         let certificate = pair::secret_entry(data, OLD_CA_CERT)?;
         let window = pair::parse_validity(&certificate).ok_or(CertError::InvalidPem(OLD_CA_CERT))?;
-        let retired_at = match data.contains_key(OLD_CA_RETIRED_AT) {
-            true => {
-                let text = pair::secret_entry(data, OLD_CA_RETIRED_AT)?;
-                text.parse::<Timestamp>()
-                    .map_err(|_| CertError::InvalidTimestamp(OLD_CA_RETIRED_AT))?
-                    .as_second()
-            }
-            false => window.not_before,
-        };
+        let mut retired_at = window.not_before;
+        if data.contains_key(OLD_CA_RETIRED_AT) {
+            let time = pair::secret_entry(data, OLD_CA_RETIRED_AT)?.parse::<Timestamp>();
+            retired_at = time.map_err(|_| CertError::InvalidTimestamp(OLD_CA_RETIRED_AT))?.as_second();
+        }
         Ok(Self { certificate, validity: window, retired_at })
     }
 }

@@ -7,7 +7,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use k8s_openapi::api::core::v1::Secret;
 use operator_diagnosis::errors::format_error_chain;
-use prometheus_client::{metrics::gauge::Gauge, registry::Registry};
+use prometheus_client::metrics::gauge::Gauge;
 use rustls::{
     ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -49,7 +49,7 @@ pub struct ServingCert {
     /// The current leaf certificate, or `None` until one is loaded.
     leaf: watch::Sender<Option<CertificateDer<'static>>>,
     /// Expiry time in Unix seconds, or 0 until a certificate is loaded.
-    expiry_gauge: Gauge,
+    pub(crate) expiry_gauge: Gauge,
 }
 
 impl ServingCert {
@@ -74,17 +74,6 @@ impl ServingCert {
     /// Subscribes to changes of the leaf certificate.
     pub fn subscribe_leaf(&self) -> watch::Receiver<Option<CertificateDer<'static>>> {
         self.leaf.subscribe()
-    }
-
-    /// Returns the gauge with the certificate's expiry time in Unix seconds, which is 0 until one is loaded.
-    pub(crate) fn expiry_gauge(&self) -> Gauge {
-        self.expiry_gauge.clone()
-    }
-
-    /// Registers the expiry gauge. An expiry in the near future means that renewal has been failing for a
-    /// long time.
-    pub(crate) fn register_metrics(&self, registry: &mut Registry) {
-        SERVING_CERT_EXPIRY.register(registry, self.expiry_gauge.clone());
     }
 
     /// Starts serving this certificate, without client authentication.

@@ -8,13 +8,11 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     Router,
-    body::Body,
     extract::{Request, State as Extract},
     http::{HeaderMap, header},
     response::{IntoResponse, Response},
     routing::post,
 };
-use bytes::Bytes;
 use crds::mesh::MeshCapture;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use jiff::Timestamp;
@@ -81,9 +79,12 @@ async fn handle_certificate_request(
 
 async fn issue_certificate(shared: &HandlerState, request: Request) -> Result<String, IssueCertError> {
     let token = bearer_token(request.headers()).ok_or(IssueCertError::MissingToken)?.to_owned();
-    let body = timeout(BODY_READ_TIMEOUT, read_body(request.into_body()))
-        .await
-        .map_err(|_| IssueCertError::IncompleteBody)??;
+    let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
+    let body = match timeout(BODY_READ_TIMEOUT, body).await {
+        Ok(Ok(collected)) => collected.to_bytes(),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(IssueCertError::BodyTooLarge),
+        _ => return Err(IssueCertError::IncompleteBody),
+    };
     let key = csr::parse(&body)?;
     let IssuerState { client, index, signer, .. } = &shared.state;
     let (subject, pod) = {
@@ -117,12 +118,4 @@ pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let token = token.trim();
     (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
-}
-
-async fn read_body(body: Body) -> Result<Bytes, IssueCertError> {
-    match Limited::new(body, MAX_BODY_BYTES).collect().await {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => Err(IssueCertError::BodyTooLarge),
-        Err(_) => Err(IssueCertError::IncompleteBody),
-    }
 }

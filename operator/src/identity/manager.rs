@@ -4,7 +4,7 @@
 //! Every replica rereads the Secret on each sync. Only the leader writes it, conditional on the resource
 //! version it read.
 
-use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use kube::Client;
@@ -94,7 +94,7 @@ impl IdentityCaManager {
             });
             tokio::select! {
                 () = sleep(wait) => {}
-                () = leadership_changed(&mut leadership) => self.publisher.reset(),
+                Ok(()) = leadership.changed() => self.publisher.reset(),
                 () = index.config_maps_changed.notified(), if is_leader => sleep(DEBOUNCE_DELAY).await,
             }
         }
@@ -165,12 +165,4 @@ pub(super) fn apply_step(
         (CaRotationStep::DropOldCa, Some(cas)) => cas.without_old(),
     };
     Ok(Some(updated))
-}
-
-/// Waits until this replica gains or loses leadership. Never completes once the leader election task has
-/// exited.
-async fn leadership_changed(leadership: &mut watch::Receiver<bool>) {
-    if leadership.changed().await.is_err() {
-        pending().await
-    }
 }

@@ -172,18 +172,14 @@ impl IdentitySigner {
         let not_after = (now + self.lifetimes.certificate_secs).min(ca.validity.not_after);
         let CertSubject { namespace, service_account: account, policy, stores } = subject;
         let uri = names::spiffe_id(&self.trust_domain, namespace, account);
-        let group = names::dns_san_for_policy(namespace, policy);
         let mut certificate = base_cert_params(ValidityPeriod { not_before: now, not_after });
-        certificate.subject_alt_names =
-            vec![SanType::URI(uri.try_into()?), SanType::DnsName(group.try_into()?)];
+        certificate.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
+        let dns_name = |name: &str| names::dns_san_for_policy(namespace, name);
         // An added policy may provide the key-value store. The relay takes the first name for the main policy.
-        for added in names::policy_names_after_first(policy) {
-            let group = names::dns_san_for_policy(namespace, added);
-            certificate.subject_alt_names.push(SanType::DnsName(group.try_into()?));
-        }
+        let policies = [policy.as_str()].into_iter().chain(names::policy_names_after_first(policy));
         let separator = stores.first().map(|_| names::identity::STORE_NAMES_SEPARATOR.to_owned());
-        let store_names = stores.iter().map(|store| names::dns_san_for_policy(namespace, store));
-        for name in separator.into_iter().chain(store_names) {
+        let store_names = stores.iter().map(String::as_str).map(dns_name);
+        for name in policies.map(dns_name).chain(separator).chain(store_names) {
             certificate.subject_alt_names.push(SanType::DnsName(name.try_into()?));
         }
         certificate.key_usages = vec![KeyUsagePurpose::DigitalSignature];

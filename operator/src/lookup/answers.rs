@@ -92,13 +92,10 @@ fn handles_external_addresses(view: &CallerView<'_>, key: &ObjectKey, service: &
 fn describe_service(view: &CallerView<'_>, key: &ObjectKey, service: &ServiceInfo) -> LookupAnswer {
     let is_member = view.is_member(key, service);
     let domain = &view.settings.cluster_domain;
+    let tunnel_ports = view.book.service(key).map(|entry| entry.summary.tunnel_ports.clone());
     LookupAnswer::Service(ServiceRecord {
         service: resolve_looked_up_service((key, service), &view.policy.key, is_member, view.index, domain),
-        tunnel_ports: view
-            .book
-            .service(key)
-            .map(|entry| entry.summary.tunnel_ports.clone())
-            .unwrap_or_default(),
+        tunnel_ports: tunnel_ports.unwrap_or_default(),
         is_member,
     })
 }

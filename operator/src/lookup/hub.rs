@@ -144,12 +144,8 @@ impl LookupHub {
             changes.contains(&AddressChange::AllCallers)
                 || changes.contains(&AddressChange::CallersIn(policy.namespace.clone()))
         };
-        self.groups
-            .lock()
-            .iter()
-            .filter(|(key, _)| is_affected(key))
-            .map(|(_, group)| Arc::clone(group))
-            .collect()
+        let groups = self.groups.lock();
+        groups.iter().filter(|(key, _)| is_affected(key)).map(|(_, group)| Arc::clone(group)).collect()
     }
 
     /// Recomputes a group's overview. Returns the number of streams that were woken.

@@ -67,20 +67,16 @@ impl IntoResponse for RelayError {
             Self::NotSynced | Self::StaleCache => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
             Self::VersionExpired => (StatusCode::GONE, "Expired"),
         };
-        (status, json_response("application/json", failure_status(&self, status, reason).to_string()))
-            .into_response()
+        let failure = json!({
+            "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
+            "message": self.to_string(), "reason": reason, "code": status.as_u16(),
+        });
+        (status, json_response("application/json", failure.to_string())).into_response()
     }
 }
 
 fn json_response(content_type: &'static str, body: impl Into<Body>) -> Response {
     ([(header::CONTENT_TYPE, content_type)], body.into()).into_response()
-}
-
-fn failure_status(error: &RelayError, status: StatusCode, reason: &str) -> Value {
-    json!({
-        "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-        "message": error.to_string(), "reason": reason, "code": status.as_u16(),
-    })
 }
 
 /// Builds the relay's router.
@@ -135,35 +131,20 @@ async fn handle_list_or_watch(
         return Ok(json_response("application/json", list.to_string()));
     };
     state.cache.changes_since(&selection, &since).map_err(|ExpiredVersion| RelayError::VersionExpired)?;
-    Ok(watch_response(state, caller, selection, since, query.timeout, closer))
-}
-
-fn watch_response(
-    state: Arc<RelayState>,
-    caller: PresentedIdentity,
-    selection: WatchTarget,
-    since: String,
-    duration: Duration,
-    connection: ConnectionCloser,
-) -> Response {
-    let changed = state.cache.subscribe(&selection);
     let shutdown = state.shutdown.clone();
-    let outage = state.index.api_health.subscribe();
-    let deadline = Some(async move { drop(timeout(duration, shutdown.cancelled()).await) }.boxed());
-    let watch_state = WatchStream {
+    let duration = query.timeout;
+    let watch = WatchStream {
+        target_changed: state.cache.subscribe(&selection),
+        outage: state.index.api_health.subscribe(),
         state,
         caller,
         target: selection,
         last_sent_version: since,
-        target_changed: changed,
-        outage,
-        connection_closer: connection,
-        deadline,
+        connection_closer: closer,
+        deadline: Some(async move { drop(timeout(duration, shutdown.cancelled()).await) }.boxed()),
     };
-    json_response(
-        "application/json;stream=watch",
-        Body::from_stream(stream::unfold(watch_state, WatchStream::next_chunk)),
-    )
+    let body = Body::from_stream(stream::unfold(watch, WatchStream::next_chunk));
+    Ok(json_response("application/json;stream=watch", body))
 }
 
 /// Streams each change as a line of JSON until the watch times out, the sidecar loses access, or the API

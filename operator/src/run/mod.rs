@@ -44,8 +44,8 @@ use self::{
 };
 use crate::{
     certificates::{
-        CertError, ServingCert, ServingCertError, WebhookCertLifetimes, WebhookCertManager,
-        WebhookCertWatcher, WebhookObjectNames, service_dns_names, watch_cert_directory,
+        CertError, SERVING_CERT_EXPIRY, ServingCert, ServingCertError, WebhookCertLifetimes,
+        WebhookCertManager, WebhookCertWatcher, WebhookObjectNames, service_dns_names, watch_cert_directory,
     },
     controller::{self, OperatorInstallation, PlanContext, Reconciler, lease::LeaderElector},
     identity::{self, IdentityLifetimes, IdentitySigner, InvalidLifetimesError},
@@ -117,15 +117,8 @@ pub async fn run(args: RunArgs) -> Result<(), RunError> {
     };
     let clients = ApiClients::new(kube::Config::infer().await?)?;
     let stop = shutdown.clone();
-    let signals = async move {
-        shutdown_signal.await;
-        stop.cancel();
-        pending().await
-    };
-    tokio::select! {
-        result = run_until_shutdown(args, clients, sockets, shutdown) => result,
-        () = signals => Ok(()),
-    }
+    tokio::spawn(shutdown_signal.map(move |()| stop.cancel()));
+    run_until_shutdown(args, clients, sockets, shutdown).await
 }
 
 /// Runs the operator until `shutdown` is canceled, then drains it.
@@ -178,7 +171,9 @@ impl Operator {
         }
         let webhook = server::with_connection_close(webhook, shutdown.clone());
 
-        builder.spawn_watches();
+        for watch in index_watches(&builder.client, &builder.index) {
+            builder.background_tasks.spawn("a watch", watch);
+        }
         builder.spawn_identity_ca();
         builder.spawn_admin(sockets.admin, admin);
         builder.spawn_certificates(lifetimes, owner.clone());
@@ -201,11 +196,10 @@ impl Operator {
         let relay = builder.start_relay(sockets.relay, close());
         let listeners = tokio::spawn(futures::future::join3(webhook, issuer, relay).map(drop));
 
-        let OperatorBuilder { readiness, background_tasks, leader_tasks, .. } = builder;
         Ok(Self {
-            readiness,
-            background_tasks,
-            leader_tasks,
+            readiness: builder.readiness,
+            background_tasks: builder.background_tasks,
+            leader_tasks: builder.leader_tasks,
             leader_election_task: lease,
             release_lease,
             listener_task: listeners,
@@ -279,7 +273,7 @@ impl OperatorBuilder {
         controller::metrics::register(registry, &index, &leader_gauge);
         telemetry::register_watch_metrics(registry, &index.api_health);
         let serving_cert = Arc::new(ServingCert::new()?);
-        serving_cert.register_metrics(registry);
+        SERVING_CERT_EXPIRY.register(registry, serving_cert.expiry_gauge.clone());
         let signer = build_signer(&args)?;
         Ok(Self {
             args,
@@ -346,7 +340,7 @@ impl OperatorBuilder {
         let certificates = vec![
             CertificateExpiry {
                 name: "webhook serving certificate",
-                expiry: self.serving_cert.expiry_gauge(),
+                expiry: self.serving_cert.expiry_gauge.clone(),
                 warn_before: self.args.leaf_validity.as_std() / 4,
             },
             CertificateExpiry {
@@ -362,12 +356,6 @@ impl OperatorBuilder {
             certificates,
             replica_name: self.args.pod_name.clone(),
             graph: ServiceGraph::new(self.client.clone(), Arc::clone(&self.index)),
-        }
-    }
-
-    fn spawn_watches(&mut self) {
-        for watch in index_watches(&self.client, &self.index) {
-            self.background_tasks.spawn("a watch", watch);
         }
     }
 
@@ -493,14 +481,8 @@ impl OperatorBuilder {
                 index: Arc::clone(&self.index),
                 shutdown: close.clone(),
             });
-            server::serve(
-                ServerLimits::RELAY,
-                listener,
-                self.signer.tls_config(),
-                router,
-                close,
-                DRAIN_TIMEOUT,
-            )
+            let tls = self.signer.tls_config();
+            server::serve(ServerLimits::RELAY, listener, tls, router, close, DRAIN_TIMEOUT)
         });
         server.into()
     }

@@ -338,12 +338,8 @@ async fn serve_tls_connection(
         } else {
             // HTTP/1.1 connections are not closed at a maximum age, because a new request could race with the
             // close. They are closed by the idle timeout instead.
-            drive_connection(
-                Box::pin(http1_builder(limits).serve_connection(stream, service)),
-                shutdown.cancelled(),
-                limits,
-            )
-            .await
+            let connection = http1_builder(limits).serve_connection(stream, service);
+            drive_connection(Box::pin(connection), shutdown.cancelled(), limits).await
         }
     };
     let no_first_request = async {
