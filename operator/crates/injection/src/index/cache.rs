@@ -83,12 +83,8 @@ impl<T: PartialEq> WatchCache<T> {
             Event::InitApply(object) => {
                 let key = ObjectKey::from_object(&object);
                 if let Some(value) = parse(object) {
-                    self.inner
-                        .write()
-                        .relist_buffer
-                        .entry(key.namespace)
-                        .or_default()
-                        .insert(key.name, Arc::new(value));
+                    let mut inner = self.inner.write();
+                    inner.relist_buffer.entry(key.namespace).or_default().insert(key.name, Arc::new(value));
                 }
                 Vec::new()
             }
@@ -110,15 +106,14 @@ impl<T: PartialEq> WatchCache<T> {
         let mut inner = self.inner.write();
         let after = value.map(Arc::new);
         let before = match &after {
-            Some(value) => inner
-                .objects
-                .entry(key.namespace.clone())
-                .or_default()
-                .insert(key.name.clone(), Arc::clone(value)),
+            Some(value) => {
+                let objects = inner.objects.entry(key.namespace.clone()).or_default();
+                objects.insert(key.name.clone(), Arc::clone(value))
+            }
             None => remove_entry(&mut inner.objects, &key),
         };
         let change = (before.as_deref() != after.as_deref()).then_some(CacheChange { key, before, after });
-        inner.bump_revisions(change.iter());
+        inner.bump_revisions(change.as_slice());
         change
     }
 
@@ -143,16 +138,13 @@ impl<T: PartialEq> WatchCache<T> {
                 after: None,
             }));
         }
-        inner.bump_revisions(changes.iter());
+        inner.bump_revisions(&changes);
         changes
     }
 }
 
 impl<T> CacheInner<T> {
-    fn bump_revisions<'a>(&mut self, changes: impl Iterator<Item = &'a CacheChange<T>>)
-    where
-        T: 'a,
-    {
+    fn bump_revisions(&mut self, changes: &[CacheChange<T>]) {
         self.last_revision += 1;
         for CacheChange { key, .. } in changes {
             if self.objects.contains_key(&key.namespace) {
@@ -194,12 +186,8 @@ impl<T> WatchCache<T> {
 
     /// Returns all values in a namespace, in arbitrary order.
     pub fn values_in(&self, namespace: &str) -> Vec<Arc<T>> {
-        self.inner
-            .read()
-            .objects
-            .get(namespace)
-            .map(|objects| objects.values().cloned().collect())
-            .unwrap_or_default()
+        let inner = self.inner.read();
+        inner.objects.get(namespace).into_iter().flat_map(HashMap::values).cloned().collect()
     }
 
     /// Returns all names and values in a namespace, in arbitrary order.

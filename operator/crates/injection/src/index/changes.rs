@@ -28,12 +28,8 @@ impl Index {
         }
         let enforcement = |info: &PolicyInfo| {
             let spec = &info.policy.as_ref().ok()?.spec;
-            Some((
-                spec.capture,
-                spec.mesh
-                    .as_ref()
-                    .map(|mesh| (mesh.access.mode(), mesh.access.written_mode, mesh.access.default)),
-            ))
+            let access = spec.mesh.as_ref().map(|mesh| &mesh.access);
+            Some((spec.capture, access.map(|access| (access.mode(), access.written_mode, access.default))))
         };
         let mut policies = changes.iter().filter_map(|change| change.after.as_ref()?.policy_or_placeholder());
         if policies.any(|policy| policy.spec.mesh.is_some()) {
@@ -70,19 +66,11 @@ impl Index {
         let is_edit = |change: &&CacheChange<ClusterPolicyInfo>| {
             !change.before.iter().zip(&change.after).any(|(before, after)| before.is_equivalent(after))
         };
-        let edited: Vec<String> = changes
-            .iter()
-            .filter(is_edit)
-            .map(|change| names::qualify_cluster_policy(&change.key.name))
-            .collect();
-        let has_defaults = |info: &Option<Arc<ClusterPolicyInfo>>| {
-            info.as_ref().is_some_and(|info| info.defaults().is_some())
-        };
-        if changes
-            .iter()
-            .filter(is_edit)
-            .any(|change| has_defaults(&change.before) || has_defaults(&change.after))
-        {
+        let edits = changes.iter().filter(is_edit);
+        let edited: Vec<String> =
+            edits.clone().map(|change| names::qualify_cluster_policy(&change.key.name)).collect();
+        let mut versions = edits.flat_map(|change| change.before.iter().chain(&change.after));
+        if versions.any(|info| info.defaults().is_some()) {
             self.work_queue.enqueue(self.policies_where(|_| true));
         }
         let mut policies = changes.iter().filter_map(|change| change.after.as_ref()?.policy_or_placeholder());
@@ -171,11 +159,8 @@ impl Index {
     pub fn on_pods_changed(&self, changes: &[CacheChange<PodInfo>]) {
         self.work_queue.enqueue(self.apply_pod_changes(changes));
         // Meshed pods can outlive their policy.
-        if changes
-            .iter()
-            .flat_map(|change| &change.after)
-            .any(|pod| pod.annotations.contains_key(annotations::MESH))
-        {
+        let mut pods = changes.iter().flat_map(|change| &change.after);
+        if pods.any(|pod| pod.annotations.contains_key(annotations::MESH)) {
             self.track_addresses();
         }
         let mut added: HashMap<&str, usize> = HashMap::new();
@@ -265,15 +250,10 @@ impl Index {
         let namespaced = self.policies.values_in(namespace);
         let namespaced = namespaced.iter().map(|policy| policy.key.clone());
         let cluster_scoped = self.cluster_policies_for(namespace).into_iter();
-        let mut keys: Vec<ObjectKey> =
-            namespaced.chain(cluster_scoped.map(|(name, _)| ObjectKey::new(namespace, name))).collect();
-        keys.extend(
-            self.pods_by_policy(namespace)
-                .combined_policy_names()
-                .iter()
-                .map(|name| ObjectKey::new(namespace, name)),
-        );
-        keys
+        let by_policy = self.pods_by_policy(namespace);
+        let others =
+            cluster_scoped.map(|(name, _)| name).chain(by_policy.combined_policy_names().iter().cloned());
+        namespaced.chain(others.map(|name| ObjectKey::new(namespace, name))).collect()
     }
 
     /// Returns a key in `namespace` for every cluster policy. Policies that do not select the namespace are

@@ -45,11 +45,8 @@ impl Index {
         let metadata = &pod["metadata"];
         let mut owners = metadata["ownerReferences"].as_array().into_iter().flatten();
         let workload = owners.find(|owner| owner["controller"] == true).and_then(|owner| {
-            workload_id(
-                owner["kind"].as_str()?,
-                owner["name"].as_str()?,
-                metadata["labels"]["pod-template-hash"].as_str(),
-            )
+            let template_hash = metadata["labels"]["pod-template-hash"].as_str();
+            workload_id(owner["kind"].as_str()?, owner["name"].as_str()?, template_hash)
         });
         for config_map in self.owned_objects(OwnedKind::ConfigMap).values_in(namespace) {
             let former = &config_map.policy.name;

@@ -109,16 +109,7 @@ impl PodInfo {
     /// Returns `None` for a pod that neither opted in nor has a sidecar. `namespace_opted_in` is whether its
     /// namespace enables injection.
     pub fn parse(pod: PartialObjectMeta<Pod>, namespace_opted_in: bool) -> Option<Self> {
-        let ObjectMeta {
-            name,
-            annotations,
-            labels,
-            creation_timestamp,
-            deletion_timestamp,
-            uid,
-            owner_references,
-            ..
-        } = pod.metadata;
+        let ObjectMeta { name, annotations, labels, uid, owner_references, .. } = pod.metadata;
         let owner =
             owner_references.unwrap_or_default().into_iter().find(|owner| owner.controller == Some(true));
         let mut annotations = annotations.unwrap_or_default();
@@ -131,19 +122,16 @@ impl PodInfo {
             name: name.unwrap_or_default(),
             uid: uid.unwrap_or_default(),
             opted_in,
-            terminating: deletion_timestamp.is_some(),
+            terminating: pod.metadata.deletion_timestamp.is_some(),
             has_no_controller: owner.is_none(),
             workload: owner.as_ref().and_then(|owner| {
-                workload_id(
-                    &owner.kind,
-                    &owner.name,
-                    labels.as_ref()?.get("pod-template-hash").map(String::as_str),
-                )
+                let template_hash = labels.as_ref()?.get("pod-template-hash");
+                workload_id(&owner.kind, &owner.name, template_hash.map(String::as_str))
             }),
             owner_uid: owner
                 .filter(|owner| OWNER_KINDS_THAT_REPLACE_PODS.contains(&owner.kind.as_str()))
                 .map(|owner| owner.uid),
-            created_at: creation_timestamp.map(|time| time.0.as_second()).unwrap_or_default(),
+            created_at: pod.metadata.creation_timestamp.map_or(0, |time| time.0.as_second()),
             labels: labels.unwrap_or_default().into(),
             annotations: annotations.into(),
         };
@@ -231,7 +219,7 @@ fn supports_native_sidecars(version: &str) -> Option<bool> {
 }
 
 /// A cached object that the controller applied, identified by its labels.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OwnedObjectInfo {
     /// The policy that the object belongs to.
     pub policy: ObjectKey,
@@ -310,10 +298,7 @@ impl OwnedObjectInfo {
             policy: ObjectKey::new(label(labels::POLICY_NAMESPACE)?, policy),
             uid: metadata.uid.unwrap_or_default(),
             digest,
-            identity_bundle_digest: None,
-            config_hash: None,
-            mesh: None,
-            store: None,
+            ..Self::default()
         })
     }
 }

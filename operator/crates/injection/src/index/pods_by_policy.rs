@@ -150,11 +150,8 @@ impl<'a> PolicyMatcher<'a> {
         }
         let match_key = (pod.labels.clone(), pod.annotations.get(annotations::POLICY).cloned());
         let choose = || {
-            choose_policy(self.policies, self.namespace, &pod.labels, &pod.annotations)
-                .ok()?
-                .metadata
-                .name
-                .clone()
+            let policy = choose_policy(self.policies, self.namespace, &pod.labels, &pod.annotations);
+            policy.ok()?.metadata.name.clone()
         };
         self.cache.entry(match_key).or_insert_with(choose).clone()
     }

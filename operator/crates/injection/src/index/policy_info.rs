@@ -54,11 +54,9 @@ impl PolicyInfo {
         metadata: &ObjectMeta,
         policy: Result<Arc<SidecarPolicy>, String>,
     ) -> Self {
+        let services = policy.as_deref().map(|policy| referenced_services(policy, &key.namespace));
         Self {
-            referenced_services: policy
-                .as_deref()
-                .map(|policy| referenced_services(policy, &key.namespace))
-                .unwrap_or_default(),
+            referenced_services: services.unwrap_or_default(),
             key,
             uid: metadata.uid.clone().unwrap_or_default(),
             generation: metadata.generation.unwrap_or_default(),

@@ -164,11 +164,8 @@ impl Index {
     /// Returns `true` if any unfinished pod was injected with this policy.
     pub fn is_policy_in_use(&self, policy: &ObjectKey) -> bool {
         let by_policy = self.pods_by_policy(&policy.namespace);
-        let combinations = by_policy
-            .combined_policy_names()
-            .iter()
-            .filter(|name| names::is_part_of_combined_policy(&policy.name, name));
-        combinations
+        by_policy
+            .combinations_with(&policy.name)
             .chain([&policy.name])
             .any(|name| by_policy.injected_pods(name).any(|pod| depends_on_policy(pod, &policy.name)))
     }

@@ -34,17 +34,14 @@ impl MeshedPod {
         let spec = pod.spec.filter(|spec| spec.host_network != Some(true))?;
         let container = |name: &str| spec.init_containers.iter().flatten().find(|found| found.name == name);
         let mut variables = container(SIDECAR_CONTAINER)?.env.iter().flatten();
-        let capture: MeshCapture = variables
-            .rfind(|variable| variable.name == MESH_ENV_VAR)?
-            .value
-            .as_ref()?
-            .parse()
-            .unwrap_or_default();
+        let variable = variables.rfind(|variable| variable.name == MESH_ENV_VAR)?;
+        let capture: MeshCapture = variable.value.as_ref()?.parse().unwrap_or_default();
         let is_terminating = pod.metadata.deletion_timestamp.is_some();
         let status = pod.status.filter(|status| !(is_terminating && lacks_sandbox(status)));
         let status = status.unwrap_or_default();
         let ips: Vec<IpAddr> =
             status.pod_ips.iter().flatten().filter_map(|entry| entry.ip.parse().ok()).collect();
+        let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
         Some(Self {
             uid: pod.metadata.uid?,
             namespace: pod.metadata.namespace?,
@@ -52,13 +49,7 @@ impl MeshedPod {
             ips,
             same_port: capture == MeshCapture::Transparent,
             skip_ports: container(REDIRECT_CONTAINER).map(skipped_ports).unwrap_or_default(),
-            ports: spec
-                .init_containers
-                .iter()
-                .flatten()
-                .chain(&spec.containers)
-                .flat_map(tcp_ports)
-                .collect(),
+            ports: containers.flat_map(tcp_ports).collect(),
             account: spec.service_account_name.unwrap_or_else(|| "default".to_owned()),
             is_terminating,
             created_at: pod.metadata.creation_timestamp.map_or(0, |time| time.0.as_second()),

@@ -78,17 +78,14 @@ impl RouteRule {
             HttpRoute { name: name.to_owned(), matches, retry, session_persistence, ..HttpRoute::default() };
         let mut parsed =
             Self { route, backends: Vec::new(), mirrors: Vec::new(), unsupported_reason: None, warnings };
-        parsed.unsupported_reason =
-            parsed.add_backends(rule).and(parsed.add_filters_and_timeouts(rule)).err();
+        let backends =
+            array_items(rule, "backendRefs").map(from_json).collect::<Result<Vec<BackendRef>, String>>();
+        let added = backends.map(|backends| parsed.backends = backends);
+        parsed.unsupported_reason = added.and(parsed.add_filters_and_timeouts(rule)).err();
         if parsed.unsupported_reason.is_none() {
             parsed.add_backend_filters(rule);
         }
         Ok(parsed)
-    }
-
-    fn add_backends(&mut self, rule: &Value) -> Result<(), String> {
-        self.backends = array_items(rule, "backendRefs").map(from_json).collect::<Result<_, _>>()?;
-        Ok(())
     }
 
     fn add_filters_and_timeouts(&mut self, rule: &Value) -> Result<(), String> {
