@@ -1798,8 +1798,9 @@ spec:
                       minItems: 1
                       type: array
                     balance:
-                      description: 'Load balancing algorithm. Default: LeastRequest.'
+                      description: 'Load balancing algorithm. Default: Adaptive.'
                       enum:
+                      - Adaptive
                       - LeastRequest
                       - PeakEwma
                       - RoundRobin
@@ -2207,6 +2208,26 @@ spec:
                         rule: (has(self.interval)?self.interval:'5s').matches('[1-9]')&&(has(self.timeout)?self.timeout:'2s').matches('[1-9]')
                       - message: lastSitePath and host need path, because they apply to HTTP checks; grpc allows host but not path
                         rule: has(self.path)?!has(self.grpc):!has(self.lastSitePath)&&(has(self.grpc)||!has(self.host))
+                    hedging:
+                      description: Sends a late request to a second backend too, and uses the first answer.
+                      nullable: true
+                      properties:
+                        enabled:
+                          description: 'Whether requests are hedged. Default: true.'
+                          type: boolean
+                        grpcMethods:
+                          description: gRPC methods that are safe to run twice, such as `shop.Catalog/GetItem` or `shop.Search/*`.
+                          items:
+                            anyOf:
+                            - enum:
+                              - PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*
+                            - pattern: ^[A-Za-z_][\w.]*/(\*|[A-Za-z_]\w*)$
+                            maxLength: 253
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: set
+                      type: object
                     hostnames:
                       description: Intercepts traffic to an external host such as `db.example.com` on `port`.
                       items:
@@ -4258,7 +4279,7 @@ spec:
                   type: object
                   x-kubernetes-validations:
                   - message: 'balance: HeaderHash needs hashHeader, and hashHeader needs balance: HeaderHash'
-                    rule: ((has(self.balance)?self.balance:'LeastRequest')=='HeaderHash')==has(self.hashHeader)
+                    rule: ((has(self.balance)?self.balance:'Adaptive')=='HeaderHash')==has(self.hashHeader)
                   - message: port is required, unless address is a Unix socket, which has none
                     rule: has(self.service)||has(self.port)!=(has(self.address)?self.address:'127.0.0.1').startsWith('unix:')
                   - message: 'address cannot be set with service or hostnames, because it is assigned per pod: remove address'
@@ -5046,6 +5067,27 @@ spec:
                     maxItems: 256
                     type: array
                     x-kubernetes-list-type: set
+                  hedging:
+                    description: Sends a late request to a second pod too, and uses the first answer.
+                    nullable: true
+                    properties:
+                      enabled:
+                        default: true
+                        description: Whether requests are hedged.
+                        type: boolean
+                      grpcMethods:
+                        description: gRPC methods that are safe to run twice, such as `shop.Catalog/GetItem` or `shop.Search/*`.
+                        items:
+                          anyOf:
+                          - enum:
+                            - PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*
+                          - pattern: ^[A-Za-z_][\w.]*/(\*|[A-Za-z_]\w*)$
+                          maxLength: 253
+                          type: string
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: set
+                    type: object
                   mode:
                     description: Strict enforces `allow`, rejects plaintext callers and never sends plaintext to the mesh's Services. Defaults to Strict with rules.
                     enum:
@@ -5368,6 +5410,27 @@ spec:
                     maxLength: 2048
                     nullable: true
                     type: string
+                  hedging:
+                    description: Requests an object a second time if its response is late.
+                    nullable: true
+                    properties:
+                      enabled:
+                        default: true
+                        description: Whether requests are hedged.
+                        type: boolean
+                      grpcMethods:
+                        description: gRPC methods that are safe to run twice, such as `shop.Catalog/GetItem` or `shop.Search/*`.
+                        items:
+                          anyOf:
+                          - enum:
+                            - PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*
+                          - pattern: ^[A-Za-z_][\w.]*/(\*|[A-Za-z_]\w*)$
+                          maxLength: 253
+                          type: string
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: set
+                    type: object
                   injectRegionAndKeys:
                     description: Gives `region`, and a random key that stands for `credentialsSecret`, to containers that set none.
                     type: boolean

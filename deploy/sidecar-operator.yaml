@@ -1733,8 +1733,9 @@ spec:
                       minItems: 1
                       type: array
                     balance:
-                      description: 'Load balancing algorithm. Default: LeastRequest.'
+                      description: 'Load balancing algorithm. Default: Adaptive.'
                       enum:
+                      - Adaptive
                       - LeastRequest
                       - PeakEwma
                       - RoundRobin
@@ -2200,6 +2201,28 @@ spec:
                       - message: lastSitePath and host need path, because they apply
                           to HTTP checks; grpc allows host but not path
                         rule: has(self.path)?!has(self.grpc):!has(self.lastSitePath)&&(has(self.grpc)||!has(self.host))
+                    hedging:
+                      description: Sends a late request to a second backend too, and
+                        uses the first answer.
+                      nullable: true
+                      properties:
+                        enabled:
+                          description: 'Whether requests are hedged. Default: true.'
+                          type: boolean
+                        grpcMethods:
+                          description: gRPC methods that are safe to run twice, such
+                            as `shop.Catalog/GetItem` or `shop.Search/*`.
+                          items:
+                            anyOf:
+                            - enum:
+                              - PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*
+                            - pattern: ^[A-Za-z_][\w.]*/(\*|[A-Za-z_]\w*)$
+                            maxLength: 253
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: set
+                      type: object
                     hostnames:
                       description: Intercepts traffic to an external host such as
                         `db.example.com` on `port`.
@@ -4453,7 +4476,7 @@ spec:
                   x-kubernetes-validations:
                   - message: 'balance: HeaderHash needs hashHeader, and hashHeader
                       needs balance: HeaderHash'
-                    rule: ((has(self.balance)?self.balance:'LeastRequest')=='HeaderHash')==has(self.hashHeader)
+                    rule: ((has(self.balance)?self.balance:'Adaptive')=='HeaderHash')==has(self.hashHeader)
                   - message: port is required, unless address is a Unix socket, which
                       has none
                     rule: has(self.service)||has(self.port)!=(has(self.address)?self.address:'127.0.0.1').startsWith('unix:')
@@ -5319,6 +5342,29 @@ spec:
                     maxItems: 256
                     type: array
                     x-kubernetes-list-type: set
+                  hedging:
+                    description: Sends a late request to a second pod too, and uses
+                      the first answer.
+                    nullable: true
+                    properties:
+                      enabled:
+                        default: true
+                        description: Whether requests are hedged.
+                        type: boolean
+                      grpcMethods:
+                        description: gRPC methods that are safe to run twice, such
+                          as `shop.Catalog/GetItem` or `shop.Search/*`.
+                        items:
+                          anyOf:
+                          - enum:
+                            - PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*
+                          - pattern: ^[A-Za-z_][\w.]*/(\*|[A-Za-z_]\w*)$
+                          maxLength: 253
+                          type: string
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: set
+                    type: object
                   mode:
                     description: Strict enforces `allow`, rejects plaintext callers
                       and never sends plaintext to the mesh's Services. Defaults to
@@ -5638,6 +5684,29 @@ spec:
                     maxLength: 2048
                     nullable: true
                     type: string
+                  hedging:
+                    description: Requests an object a second time if its response
+                      is late.
+                    nullable: true
+                    properties:
+                      enabled:
+                        default: true
+                        description: Whether requests are hedged.
+                        type: boolean
+                      grpcMethods:
+                        description: gRPC methods that are safe to run twice, such
+                          as `shop.Catalog/GetItem` or `shop.Search/*`.
+                        items:
+                          anyOf:
+                          - enum:
+                            - PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*
+                          - pattern: ^[A-Za-z_][\w.]*/(\*|[A-Za-z_]\w*)$
+                          maxLength: 253
+                          type: string
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: set
+                    type: object
                   injectRegionAndKeys:
                     description: Gives `region`, and a random key that stands for
                       `credentialsSecret`, to containers that set none.
@@ -10090,8 +10159,9 @@ spec:
                       minItems: 1
                       type: array
                     balance:
-                      description: 'Load balancing algorithm. Default: LeastRequest.'
+                      description: 'Load balancing algorithm. Default: Adaptive.'
                       enum:
+                      - Adaptive
                       - LeastRequest
                       - PeakEwma
                       - RoundRobin
@@ -10557,6 +10627,28 @@ spec:
                       - message: lastSitePath and host need path, because they apply
                           to HTTP checks; grpc allows host but not path
                         rule: has(self.path)?!has(self.grpc):!has(self.lastSitePath)&&(has(self.grpc)||!has(self.host))
+                    hedging:
+                      description: Sends a late request to a second backend too, and
+                        uses the first answer.
+                      nullable: true
+                      properties:
+                        enabled:
+                          description: 'Whether requests are hedged. Default: true.'
+                          type: boolean
+                        grpcMethods:
+                          description: gRPC methods that are safe to run twice, such
+                            as `shop.Catalog/GetItem` or `shop.Search/*`.
+                          items:
+                            anyOf:
+                            - enum:
+                              - PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*
+                            - pattern: ^[A-Za-z_][\w.]*/(\*|[A-Za-z_]\w*)$
+                            maxLength: 253
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: set
+                      type: object
                     hostnames:
                       description: Intercepts traffic to an external host such as
                         `db.example.com` on `port`.
@@ -12816,7 +12908,7 @@ spec:
                   x-kubernetes-validations:
                   - message: 'balance: HeaderHash needs hashHeader, and hashHeader
                       needs balance: HeaderHash'
-                    rule: ((has(self.balance)?self.balance:'LeastRequest')=='HeaderHash')==has(self.hashHeader)
+                    rule: ((has(self.balance)?self.balance:'Adaptive')=='HeaderHash')==has(self.hashHeader)
                   - message: port is required, unless address is a Unix socket, which
                       has none
                     rule: has(self.service)||has(self.port)!=(has(self.address)?self.address:'127.0.0.1').startsWith('unix:')
@@ -13682,6 +13774,29 @@ spec:
                     maxItems: 256
                     type: array
                     x-kubernetes-list-type: set
+                  hedging:
+                    description: Sends a late request to a second pod too, and uses
+                      the first answer.
+                    nullable: true
+                    properties:
+                      enabled:
+                        default: true
+                        description: Whether requests are hedged.
+                        type: boolean
+                      grpcMethods:
+                        description: gRPC methods that are safe to run twice, such
+                          as `shop.Catalog/GetItem` or `shop.Search/*`.
+                        items:
+                          anyOf:
+                          - enum:
+                            - PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*
+                          - pattern: ^[A-Za-z_][\w.]*/(\*|[A-Za-z_]\w*)$
+                          maxLength: 253
+                          type: string
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: set
+                    type: object
                   mode:
                     description: Strict enforces `allow`, rejects plaintext callers
                       and never sends plaintext to the mesh's Services. Defaults to
@@ -14030,6 +14145,29 @@ spec:
                     maxLength: 2048
                     nullable: true
                     type: string
+                  hedging:
+                    description: Requests an object a second time if its response
+                      is late.
+                    nullable: true
+                    properties:
+                      enabled:
+                        default: true
+                        description: Whether requests are hedged.
+                        type: boolean
+                      grpcMethods:
+                        description: gRPC methods that are safe to run twice, such
+                          as `shop.Catalog/GetItem` or `shop.Search/*`.
+                        items:
+                          anyOf:
+                          - enum:
+                            - PACKAGE.SERVICE/METHOD or PACKAGE.SERVICE/*
+                          - pattern: ^[A-Za-z_][\w.]*/(\*|[A-Za-z_]\w*)$
+                          maxLength: 253
+                          type: string
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: set
+                    type: object
                   injectRegionAndKeys:
                     description: Gives `region`, and a random key that stands for
                       `credentialsSecret`, to containers that set none.

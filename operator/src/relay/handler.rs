@@ -16,7 +16,7 @@ use operator_injection::{
     api_health::ApiOutage,
     index::{Index, ObjectKey},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{sync::watch::Receiver, time::timeout};
 use tokio_util::sync::CancellationToken;
 
