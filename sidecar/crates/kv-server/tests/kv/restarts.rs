@@ -115,12 +115,10 @@ async fn small_writes_reach_the_pods_volume_in_quick_succession() {
         let before = volume_bytes();
         let start = Instant::now();
         store.request(&format!("PUT /map?k={number}"), "", &value).await;
-        with_step_timeout("the journal", async {
-            while volume_bytes() < before + 1000 {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        })
-        .await;
+        // The first snapshot can replace the files meanwhile, so that they do not grow.
+        while volume_bytes() < before + 1000 && start.elapsed() < Duration::from_millis(200) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         delays.push(start.elapsed());
     }
     // Each write comes right after a step of the journal. A busy machine delays some, but not three quarters.
