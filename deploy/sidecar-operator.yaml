@@ -2203,7 +2203,8 @@ spec:
                         rule: has(self.path)?!has(self.grpc):!has(self.lastSitePath)&&(has(self.grpc)||!has(self.host))
                     hedging:
                       description: Sends a late request to a second backend too, and
-                        uses the first answer.
+                        uses the first answer. Defaults to on for a listener that
+                        has a `cache` or signs for S3, and otherwise off.
                       nullable: true
                       properties:
                         enabled:
@@ -5686,7 +5687,7 @@ spec:
                     type: string
                   hedging:
                     description: Requests an object a second time if its response
-                      is late.
+                      is late. Defaults to on.
                     nullable: true
                     properties:
                       enabled:
@@ -10629,7 +10630,8 @@ spec:
                         rule: has(self.path)?!has(self.grpc):!has(self.lastSitePath)&&(has(self.grpc)||!has(self.host))
                     hedging:
                       description: Sends a late request to a second backend too, and
-                        uses the first answer.
+                        uses the first answer. Defaults to on for a listener that
+                        has a `cache` or signs for S3, and otherwise off.
                       nullable: true
                       properties:
                         enabled:
@@ -14147,7 +14149,7 @@ spec:
                     type: string
                   hedging:
                     description: Requests an object a second time if its response
-                      is late.
+                      is late. Defaults to on.
                     nullable: true
                     properties:
                       enabled:

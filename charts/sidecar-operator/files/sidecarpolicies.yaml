@@ -1943,7 +1943,7 @@ spec:
                       - message: lastSitePath and host need path, because they apply to HTTP checks; grpc allows host but not path
                         rule: has(self.path)?!has(self.grpc):!has(self.lastSitePath)&&(has(self.grpc)||!has(self.host))
                     hedging:
-                      description: Sends a late request to a second backend too, and uses the first answer.
+                      description: Sends a late request to a second backend too, and uses the first answer. Defaults to on for a listener that has a `cache` or signs for S3, and otherwise off.
                       nullable: true
                       properties:
                         enabled:
@@ -5112,7 +5112,7 @@ spec:
                     nullable: true
                     type: string
                   hedging:
-                    description: Requests an object a second time if its response is late.
+                    description: Requests an object a second time if its response is late. Defaults to on.
                     nullable: true
                     properties:
                       enabled:

@@ -57,7 +57,7 @@ pub struct MeshSpec {
     pub skip_networks: Vec<IpNetwork>,
 
     /// Sends a late request to a second pod too, and uses the first answer. `{}` turns it on for the calls that these
-    /// pods make to Services without a listener.
+    /// pods make to Services without a listener. Disabled by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hedging: Option<Hedging>,
 }

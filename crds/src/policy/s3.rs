@@ -69,7 +69,7 @@ pub struct S3Spec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<S3CacheSpec>,
 
-    /// Requests an object a second time if its response is late. On by default; `{enabled: false}` turns it off.
+    /// Requests an object a second time if its response is late. `{enabled: false}` turns it off. Defaults to on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hedging: Option<Hedging>,
 }

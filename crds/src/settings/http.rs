@@ -208,8 +208,8 @@ pub struct HttpSettings {
     #[schemars(!skip_serializing_if)]
     pub retries: RetrySettings,
 
-    /// Sends a late request to a second backend too, and uses the first answer. `{}` turns it on. It is on by default
-    /// only for a listener that has a `cache`, or that signs for S3.
+    /// Sends a late request to a second backend too, and uses the first answer. `{}` turns it on. Defaults to on for
+    /// a listener that has a `cache` or signs for S3, and otherwise off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hedging: Option<Hedging>,
 

@@ -82,6 +82,7 @@ fn values(field: &str, schema: &Value) -> Vec<Value> {
         "skipNetworks" => vec![json!(["10.96.0.0/16"])],
         "exclude" => vec![json!(["api"])],
         "namespaces" => vec![json!(["pay"])],
+        "hedging" => vec![json!({})],
         _ => panic!("mesh.{field} is new: add its values, and what it protects or exempts"),
     }
 }
