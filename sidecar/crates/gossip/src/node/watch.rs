@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A missing key counts as changed once this many values have been removed since the watch began.
-const MAX_REMOVALS: usize = 8192;
+pub(super) const MAX_REMOVALS: usize = 8192;
 
 /// The version of a key's value and the clock, at the start of a watch.
 pub type WatchToken = [u8; 32];
@@ -41,13 +41,19 @@ impl Node {
 
     /// Call this before an entry is removed or becomes a tombstone.
     pub(super) fn record_removal(&mut self, id: EntryId) {
-        let removals = &mut self.removals;
         if matches!(id, EntryId::Value(_)) {
-            if removals.key_hashes.len() == MAX_REMOVALS {
-                removals.forgotten_up_to = removals.key_hashes.pop_back().unwrap_or_default().0;
-            }
-            removals.key_hashes.push_front((self.clock.last_timestamp(), self.store.key_hash(id)));
+            let key_hash = self.store.key_hash(id);
+            self.order.effects.record_removal(key_hash, self.store.entry(id).version.timestamp);
+            self.remember_removal(key_hash);
         }
+    }
+
+    pub(super) fn remember_removal(&mut self, key_hash: u64) {
+        let removals = &mut self.removals;
+        if removals.key_hashes.len() == MAX_REMOVALS {
+            removals.forgotten_up_to = removals.key_hashes.pop_back().unwrap_or_default().0;
+        }
+        removals.key_hashes.push_front((self.clock.last_timestamp(), key_hash));
     }
 
     fn watch_token(&self, key: &[u8], since: Timestamp) -> WatchToken {

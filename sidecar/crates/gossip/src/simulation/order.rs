@@ -294,6 +294,32 @@ fn request_follows_gossiped_writes_of_its_node() {
 }
 
 #[test]
+fn followers_know_of_key_that_one_batch_creates_and_removes() {
+    let mut clients = Clients::new(start_group(1, 3));
+    clients.call(0);
+    let world = &mut clients.world;
+    let [created, deleted] = [b"created", b"deleted"];
+    let tokens =
+        [created, deleted].map(|key| world.with_node(1, |node, now| node.begin_watch(now, key)).unwrap());
+    world.run(10 * MILLISECOND);
+    world.with_node(0, |node, now| node.submit(now, Vec::new(), true));
+    world.with_node(0, |node, now| {
+        let execute = |node: &mut Node, _: &[u8]| {
+            node.put(now, created, b"1", Always).unwrap();
+            node.delete(now, created, Always).unwrap();
+            node.delete(now, deleted, Always).unwrap();
+            (Vec::new(), true)
+        };
+        node.execute_requests(now, execute, &|| {}, || now);
+    });
+    world.run(SECOND);
+    for host in 0..3 {
+        assert!(node(world, host).has_changed_since(created, &tokens[0]), "host {host}");
+        assert!(!node(world, host).has_changed_since(deleted, &tokens[1]), "host {host}");
+    }
+}
+
+#[test]
 fn earlier_release_has_effects_before_reply() {
     let mut world = start_group(1, 3);
     world.network.legacy_host = Some(2);

@@ -98,6 +98,8 @@ pub(crate) struct EffectsPart<'a> {
     pub(crate) entries: &'a [u8],
     /// A published message, unless it is empty.
     pub(crate) message: &'a [u8],
+    /// The 8-byte key hashes of values that the batch has both written and removed, for watches.
+    pub(crate) removed: &'a [u8],
 }
 
 mod tag {
@@ -139,6 +141,7 @@ impl<'a> OrderMessage<'a> {
                 written_at_millis: read_number(reader)?,
                 entries: read_bytes(reader)?,
                 message: read_bytes(reader)?,
+                removed: read_bytes(reader)?,
             }),
             tag::FRAGMENT => Self::Fragment(read_bytes(reader)?),
             tag::REQUEST => Self::Request {
@@ -184,6 +187,7 @@ impl<'a> OrderMessage<'a> {
                 write_numbers(frame, [part.sequence, part.is_last.into(), part.written_at_millis]);
                 frame.put_bytes(part.entries);
                 frame.put_bytes(part.message);
+                frame.put_bytes(part.removed);
             }
             Self::Fragment(bytes) => {
                 frame.push(tag::FRAGMENT);

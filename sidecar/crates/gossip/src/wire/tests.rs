@@ -115,12 +115,19 @@ fn order_frames_round_trip_and_are_stable() {
     let position = Position { term, sequence: 3 };
     let report = Report { position, applied: Some(4), is_synced: true, ..Report::default() };
     let lead = Lead { base: Some(position), sent: 4, latest: 5, is_awaited: true };
-    let part = EffectsPart { sequence: 4, is_last: true, written_at_millis: 5, entries: &[0], message: b"m" };
+    let part = EffectsPart {
+        sequence: 4,
+        is_last: true,
+        written_at_millis: 5,
+        entries: &[0],
+        message: b"m",
+        removed: &[7],
+    };
     let cases: [(_, &[u8]); 11] = [
         (OrderMessage::Ping { sent_at_millis: 4 }, &[1, 4]),
         (OrderMessage::Report(report), &[2, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 1, 4, 0, 1, 0, 0]),
         (OrderMessage::Lead(lead), &[3, 1, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 4, 5, 1]),
-        (OrderMessage::Effects(part), &[4, 4, 1, 5, 1, 0, 1, b'm']),
+        (OrderMessage::Effects(part), &[4, 4, 1, 5, 1, 0, 1, b'm', 1, 7]),
         (OrderMessage::Fragment(&[9]), &[5, 1, 9]),
         (OrderMessage::Request { id: 4, waits_for_peers: true, bytes: &[9] }, &[6, 4, 1, 1, 9]),
         (OrderMessage::Reply { id: 4, sequence: 5, is_committed: false, bytes: &[9] }, &[7, 4, 5, 0, 1, 9]),

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 use super::Order;
 use crate::{
     clock::{Now, Timestamp},
-    node::{Node, expiry::Lease, output::ConnectionId},
+    node::{Node, expiry::Lease, output::ConnectionId, watch::MAX_REMOVALS},
     store::EntryId,
     version::Version,
     wire::{EntryBatch, Position},
@@ -21,6 +21,8 @@ const MAX_RECENT_WRITES: usize = 1024;
 pub(in crate::node) struct Effects {
     pub(super) is_recording: bool,
     writes: Vec<LocalWrite>,
+    /// The key hashes of the values that this batch has both written and removed.
+    removed: Vec<[u8; 8]>,
     pub(super) undo: Vec<Undo>,
     /// The size of the records in `undo` and in the primary's unacknowledged batches.
     undo_bytes: usize,
@@ -63,15 +65,16 @@ pub(super) struct Part {
     pub(super) entries: Vec<u8>,
     /// Empty if there is none.
     pub(super) message: Vec<u8>,
+    pub(super) removed: Vec<u8>,
 }
 
 impl Part {
     pub(super) fn without_entries(message: Vec<u8>) -> Self {
-        Self { entries: vec![0], message }
+        Self { entries: vec![0], message, removed: Vec::new() }
     }
 
     pub(super) fn size(&self) -> usize {
-        self.entries.len() + self.message.len()
+        self.entries.len() + self.message.len() + self.removed.len()
     }
 }
 
@@ -91,6 +94,15 @@ impl Effects {
             self.recent_writes.push_front(write);
         }
         self.is_recording
+    }
+
+    /// Notes the removal of a value that was written at `written_at`, if the followers will never see that value.
+    pub(in crate::node) fn record_removal(&mut self, key_hash: u64, written_at: Timestamp) {
+        let is_in_batch = self.writes.first().is_some_and(|first| written_at >= first.version.timestamp);
+        // One more than a follower remembers makes it count all missing keys as changed.
+        if is_in_batch && self.removed.len() <= MAX_REMOVALS {
+            self.removed.push(key_hash.to_le_bytes());
+        }
     }
 
     pub(super) fn discard(&mut self, records: Vec<Undo>) {
@@ -165,14 +177,16 @@ impl Node {
     pub(super) fn take_effects(&mut self, now: Now, keep_alive: &dyn Fn()) -> EncodedEffects {
         let mut writes = std::mem::take(&mut self.order.effects.writes);
         writes.retain(|write| self.store.entry(write.id).version == write.version);
+        let removed = std::mem::take(&mut self.order.effects.removed).into_flattened();
+        let removed = (!removed.is_empty()).then(|| Part { removed, ..Part::without_entries(Vec::new()) });
         let messages = std::mem::take(&mut self.order.messages.published);
         let parts = self.batch_entries(now, &writes).map(|batch| {
             keep_alive();
             let mut entries = Vec::new();
             batch.write_with_ttls(&mut entries);
-            Part { entries, message: Vec::new() }
+            Part { entries, message: Vec::new(), removed: Vec::new() }
         });
-        let parts = parts.chain(messages.into_iter().map(Part::without_entries)).collect();
+        let parts = parts.chain(removed).chain(messages.into_iter().map(Part::without_entries)).collect();
         EncodedEffects { parts, writes: writes.iter().map(|write| (write.id, write.requested_at)).collect() }
     }
 

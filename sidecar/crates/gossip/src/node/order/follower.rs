@@ -136,15 +136,21 @@ impl Node {
         if part.is_last || staged_bytes >= MAX_STAGED_BYTES {
             let lateness = stream.lateness(now, part.written_at_millis);
             let staged = std::mem::take(&mut stream.staged);
-            let staged = staged.iter().map(|part| (&part.entries[..], &part.message[..]));
-            for (entries, message) in staged.chain([(part.entries, part.message)]) {
+            let staged = staged.iter().map(|part| (&part.entries[..], &part.message[..], &part.removed[..]));
+            for (entries, message, removed) in staged.chain([(part.entries, part.message, part.removed)]) {
                 is_complete &= self.apply_effects(now, entries, lateness);
+                removed
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .for_each(|hash| self.remember_removal(u64::from_le_bytes(*hash)));
                 self.order.messages.arrived.extend((!message.is_empty()).then(|| message.to_vec()));
             }
             stream.applied = part.sequence;
             self.order.required = self.order.required.max(position);
         } else {
-            stream.staged.push(Part { entries: part.entries.to_vec(), message: part.message.to_vec() });
+            let [entries, message, removed] = [part.entries, part.message, part.removed].map(<[u8]>::to_vec);
+            stream.staged.push(Part { entries, message, removed });
         }
         if !is_complete {
             stream.catch_up = Some(CatchUp::new(self, now));

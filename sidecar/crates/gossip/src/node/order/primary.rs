@@ -420,15 +420,22 @@ impl Primary {
                 && let Some(logged) = self.log.get(follower.sent.saturating_sub(before_log) as usize)
             {
                 follower.sent = follower.sent.max(before_log) + 1;
-                let LoggedPart { part: Part { ref entries, ref message }, is_last, written_at } = *logged;
+                let LoggedPart { part: Part { ref entries, ref message, ref removed }, is_last, written_at } =
+                    *logged;
                 if follower.is_legacy {
                     let push_id = FIRST_LEGACY_PUSH_ID + follower.sent;
                     let frame = encode::build_encoded_push_frame(node.clock.read(now), push_id, entries);
                     node.send(id, frame);
                 } else {
                     let written_at_millis = written_at.as_millis() as u64;
-                    let part =
-                        EffectsPart { sequence: follower.sent, is_last, written_at_millis, entries, message };
+                    let part = EffectsPart {
+                        sequence: follower.sent,
+                        is_last,
+                        written_at_millis,
+                        entries,
+                        message,
+                        removed,
+                    };
                     node.send_order(now, id, OrderMessage::Effects(part));
                 }
             }
