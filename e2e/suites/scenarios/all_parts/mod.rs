@@ -76,7 +76,10 @@ async fn run(layout: Layout, mode: Option<MeshMode>) -> Result<()> {
         // All pods keep checking the backends, which must not raise any alarm.
         let allow = json!([{"to": ["server"], "from": [format!("{}/client", ns.name)]}]);
         let warnings = apply(ns, &layout.policies(Some(json!({"mode": mode, "allow": allow})))).await?;
-        ensure!(warnings.is_empty(), "{warnings:?}");
+        // Only a Strict mesh enforces the rule, which shuts out the pod `other`.
+        let is_revocation = |line: &String| line.contains("would deny calls that it now admits");
+        let count = usize::from(mode == MeshMode::Strict);
+        ensure!(warnings.len() == count && warnings.iter().all(is_revocation), "{warnings:?}");
         if mode == MeshMode::Strict {
             wait_for_healthy_backends(ns, "other", 0).await?;
         }
