@@ -88,7 +88,7 @@ spec:
     matchLabels: {app: app}
   template:
     metadata:
-      labels: {app: app}
+      labels: {app: app, app.kubernetes.io/part-of: all-in-one}
       # This annotation is the only change that a workload needs.
       annotations: {sidecar.io/inject: "true"}
     spec:
