@@ -21,6 +21,8 @@ pub type WatchToken = [u8; 32];
 pub(super) struct Removals {
     key_hashes: VecDeque<(Timestamp, u64)>,
     forgotten_up_to: Timestamp,
+    /// The end of the last gap in this node's effects. A tombstone up to here may stand for a value that it never saw.
+    pub(super) missed_up_to: Timestamp,
 }
 
 impl Node {
@@ -34,7 +36,10 @@ impl Node {
         let was_removed = || {
             let hash = self.store.digester().hash(key);
             let mut later = self.removals.key_hashes.iter().take_while(|(time, _)| *time >= since);
-            self.removals.forgotten_up_to >= since || later.any(|(_, removed)| *removed == hash)
+            let deleted_at = self.store.find(key).map(|id| self.store.entry(id).version.timestamp);
+            deleted_at.is_some_and(|time| (since..=self.removals.missed_up_to).contains(&time))
+                || self.removals.forgotten_up_to >= since
+                || later.any(|(_, removed)| *removed == hash)
         };
         self.watch_token(key, since) != *token || self.store.find_value(key).is_none() && was_removed()
     }

@@ -320,6 +320,23 @@ fn followers_know_of_key_that_one_batch_creates_and_removes() {
 }
 
 #[test]
+fn node_that_catches_up_knows_of_key_that_came_and_went_meanwhile() {
+    let mut clients = Clients::new(start_group(1, 3));
+    clients.call(0);
+    let key = b"created";
+    let token = clients.world.with_node(1, |node, now| node.begin_watch(now, key)).unwrap();
+    isolate(&mut clients.world, 2);
+    clients.world.run(30 * SECOND);
+    clients.is_partitioned = true;
+    clients.call(0);
+    put(&mut clients.world, 0, key, b"1", None);
+    clients.world.with_node(0, |node, now| node.delete(now, key, Always).unwrap());
+    clients.world.network.blocked_links.clear();
+    clients.world.run(30 * SECOND);
+    assert!(node(&clients.world, 2).has_changed_since(key, &token));
+}
+
+#[test]
 fn earlier_release_has_effects_before_reply() {
     let mut world = start_group(1, 3);
     world.network.legacy_host = Some(2);

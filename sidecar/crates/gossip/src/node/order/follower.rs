@@ -73,6 +73,7 @@ impl CatchUp {
     /// Starts a round with the peer on `id` if one is due. Returns whether this node has caught up.
     pub(super) fn advance(&mut self, node: &mut Node, now: Now, id: ConnectionId) -> bool {
         if node.peer_on(id).is_some_and(|peer| node.replication.has_synced_since(peer, self.since)) {
+            node.removals.missed_up_to = node.clock.last_timestamp();
             return true;
         }
         if node.rounds.active_connection() != Some(id) && now.monotonic >= self.next_round_at {
