@@ -65,7 +65,7 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     ("sh -c 'curl \"http://api/\"; exec app'", "http api:80", ""),
     ("URL=http://api.open/", "http api.open:80", ""),
-    // What a listener gains.
+    // The benefit that each suggested listener names.
     ("URL=http://api/", "http api:80", "# balances each request"),
     ("DB_HOST=mysql", "tcp mysql:3306", "health: {mysql: {}}"),
     ("CACHE=redis://plain:8080", "tcp plain:8080", "health: {redis: {}}"),

@@ -58,7 +58,7 @@ crds::named_enum! {
 }
 
 crds::named_enum! {
-    /// What keeps a store from taking or keeping responses.
+    /// A reason why a store cannot take or keep responses.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum StoreObstacle {
         Failing,

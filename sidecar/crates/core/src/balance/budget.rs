@@ -28,7 +28,7 @@ pub struct RetryBudget {
     capacity: u64,
     free_per_second: u64,
     start: Instant,
-    /// How many free retries had fallen due since `start` at the last refill.
+    /// The number of free retries granted between `start` and the last refill.
     free_so_far: AtomicU64,
 }
 

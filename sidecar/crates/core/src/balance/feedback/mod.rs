@@ -16,7 +16,7 @@ use super::{method::LbAlgorithm, zone::PERMILLE};
 /// The number of answers per backend after which a tier has forgotten all but 1/e of what it knew. An avoided backend
 /// gives few answers, so the evidence against it fades, and it gets calls until that is renewed.
 const MEMORY_ANSWERS: f32 = 200.0;
-/// The same for a listener with little traffic.
+/// The time after which a tier with little traffic has forgotten all but 1/e of what it knew.
 const MEMORY_TIME: Duration = Duration::from_secs(60);
 
 /// An avoided backend keeps this acceptance, so that its recovery is noticed.
@@ -44,7 +44,7 @@ const MAX_USUAL_OVERLOADS: f32 = 0.25;
 /// A few answers can agree by chance, so latencies are assumed to deviate by at least this many doublings.
 const MIN_DEVIATION: f32 = 0.35;
 
-/// What the backends of one tier have answered recently.
+/// The recent answers of one tier's backends.
 pub(super) struct Review<'a> {
     backends: Vec<(&'a Answers, Estimate)>,
     /// The standard deviation of one backend's latencies, in doublings.

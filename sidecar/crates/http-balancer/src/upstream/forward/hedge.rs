@@ -26,7 +26,7 @@ use crate::{
     upstream::{Upstream, UpstreamExchange},
 };
 
-/// What it takes to send a request again while its client's stream is in use.
+/// The state needed to send a request again while its client's stream is in use.
 struct Hedge<'a> {
     upstream: &'a Rc<Upstream>,
     request: &'a UpstreamRequest<'a>,
