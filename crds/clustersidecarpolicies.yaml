@@ -2062,6 +2062,12 @@ spec:
                           description: 'Time to wait for the store''s first byte before falling back to a backend. Default: 250ms.'
                           maxLength: 32
                           type: string
+                        zones:
+                          description: Whether each zone of a group has its own copy. Defaults to `Separate` for AWS S3, else `Pooled`.
+                          enum:
+                          - Separate
+                          - Pooled
+                          type: string
                       type: object
                       x-kubernetes-validations:
                       - message: maxSize must be at most 4Gi, because an object is stored in one piece
@@ -5384,6 +5390,12 @@ spec:
                         description: Time for which a role that the store has allowed to read an object gets hits without another request. Defaults to the time that `members` have, or else `0s`.
                         maxLength: 32
                         nullable: true
+                        type: string
+                      zones:
+                        description: Whether each zone of a group has its own copy. Defaults to `Separate` for AWS S3, else `Pooled`.
+                        enum:
+                        - Separate
+                        - Pooled
                         type: string
                     type: object
                     x-kubernetes-validations:

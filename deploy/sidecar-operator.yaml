@@ -2030,6 +2030,13 @@ spec:
                             falling back to a backend. Default: 250ms.'
                           maxLength: 32
                           type: string
+                        zones:
+                          description: Whether each zone of a group has its own copy.
+                            Defaults to `Separate` for AWS S3, else `Pooled`.
+                          enum:
+                          - Separate
+                          - Pooled
+                          type: string
                       type: object
                       x-kubernetes-validations:
                       - message: maxSize must be at most 4Gi, because an object is
@@ -5656,6 +5663,13 @@ spec:
                           to the time that `members` have, or else `0s`.
                         maxLength: 32
                         nullable: true
+                        type: string
+                      zones:
+                        description: Whether each zone of a group has its own copy.
+                          Defaults to `Separate` for AWS S3, else `Pooled`.
+                        enum:
+                        - Separate
+                        - Pooled
                         type: string
                     type: object
                     x-kubernetes-validations:
@@ -10457,6 +10471,13 @@ spec:
                             falling back to a backend. Default: 250ms.'
                           maxLength: 32
                           type: string
+                        zones:
+                          description: Whether each zone of a group has its own copy.
+                            Defaults to `Separate` for AWS S3, else `Pooled`.
+                          enum:
+                          - Separate
+                          - Pooled
+                          type: string
                       type: object
                       x-kubernetes-validations:
                       - message: maxSize must be at most 4Gi, because an object is
@@ -14118,6 +14139,13 @@ spec:
                           to the time that `members` have, or else `0s`.
                         maxLength: 32
                         nullable: true
+                        type: string
+                      zones:
+                        description: Whether each zone of a group has its own copy.
+                          Defaults to `Separate` for AWS S3, else `Pooled`.
+                        enum:
+                        - Separate
+                        - Pooled
                         type: string
                     type: object
                     x-kubernetes-validations:

@@ -3,12 +3,14 @@
 s3:
   region: ""
 
-# Settings for all readers, as in a policy's spec.s3.cache: revalidateAfter, immutable and kmsObjects.
+# Settings for all readers, as in a policy's spec.s3.cache: revalidateAfter, immutable and kmsObjects. If you set
+# zones, set it in the jobs' policy too.
 cache: {}
 
 # The ServiceAccounts of this namespace that may use the cache. The store still authorizes each of them.
 readers: ["*"]
 
+# The members spread over the zones. With AWS S3, each zone that runs jobs needs one.
 replicas: 3
 
 persistence:

@@ -14,19 +14,18 @@ pub const MAX_REPORTED_ERRORS: usize = 20;
 pub const MAX_REPORTED_ERROR_CHARS: usize = 500;
 
 /// The status of one sidecar.
+#[serde_with::skip_serializing_none]
+#[serde_with::apply(bool => #[serde(skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SidecarStatus {
     /// Version of the sidecar binary.
     pub version: String,
     /// The configuration version that the sidecar reads.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub config_version: Option<u32>,
     /// Policy generation of the active configuration. `None` for a hand-written configuration.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub generation: Option<i64>,
     /// [`configuration_hash`] of the active configuration, if any.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
     /// The most recent configurations that the sidecar tried to load but rejected.
     pub refused: Vec<RejectedConfiguration>,
@@ -37,10 +36,8 @@ pub struct SidecarStatus {
     pub remarks: Vec<String>,
     /// Whether the sidecar lacks the identity certificate that its configuration requires. Some features are
     /// then unavailable, and `remarks` gives the reason.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_identity: bool,
     /// Whether the sidecar is still starting. `remarks` is empty until startup completes.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub starting: bool,
 }
 

@@ -159,10 +159,9 @@ impl FromStr for RedirectRule {
             is_valid.then_some(Self { from, to, transport })
         };
         parse().ok_or_else(|| {
-            ValueError::new(
-                format!("{text:?} is not a valid redirect to a loopback address"),
-                "use ADDRESS:PORT=LOOPBACK:PORT with addresses of the same IP family; for UDP, add /UDP after the first port",
-            )
+            let remedy =
+                "use ADDRESS:PORT=LOOPBACK:PORT with addresses of the same IP family; for UDP, add /UDP after the first port";
+            ValueError::not(text, "a valid redirect to a loopback address", remedy)
         })
     }
 }

@@ -2,6 +2,12 @@
 //! [`config::SidecarConfig`] to each sidecar. [`settings`] holds the types that both share, and [`units`] the
 //! scalar values, which are validated when parsed.
 
+#[macro_use(apply)]
+extern crate macro_rules_attribute;
+
+#[macro_use]
+mod api_object;
+
 pub mod admin;
 pub mod captured;
 pub mod config;
@@ -24,4 +30,5 @@ mod stored;
 mod text;
 pub mod units;
 
+pub use macro_rules_attribute::apply;
 pub use text::{format_error_chain, format_error_chain_with, pluralize, truncate};

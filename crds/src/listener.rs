@@ -22,23 +22,14 @@ pub struct ListenerView<'a, B> {
 }
 
 /// The protocol of a listener.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
-#[display("{}", self.as_str())]
+/// The name is that of the field that lists listeners of this kind.
+#[apply(crate::named_enum!)]
+#[derive(derive_more::Display)]
+#[display("{}", self.name())]
 pub enum ListenerKind {
-    Http,
-    Tcp,
-    Udp,
-}
-
-impl ListenerKind {
-    /// Returns the name of the field that lists listeners of this kind.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Http => "http",
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-        }
-    }
+    Http = "http",
+    Tcp = "tcp",
+    Udp = "udp",
 }
 
 impl<B> ListenerView<'_, B> {

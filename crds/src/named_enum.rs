@@ -1,13 +1,14 @@
 //! Enums whose variants are listed and named, as the values of a metric's label are.
 
-/// Declares an enum with `ALL`, its variants in the order of their discriminants, and `name`. A variant's name is
-/// its identifier, unless it is declared as `Variant = "name"`.
+/// Declares a `Copy` and `Eq` enum with `ALL`, its variants in the order of their discriminants, and `name`. A
+/// variant's name is its identifier, unless it is declared as `Variant = "name"`.
 #[macro_export]
 macro_rules! named_enum {
     (
         $(#[$of_enum:meta])*
         $vis:vis enum $Enum:ident { $($(#[$of_variant:meta])* $Variant:ident $(= $name:literal)?,)+ }
     ) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         $(#[$of_enum])*
         $vis enum $Enum {
             $($(#[$of_variant])* $Variant,)+
@@ -30,7 +31,6 @@ macro_rules! named_enum {
 #[cfg(test)]
 mod tests {
     named_enum! {
-        #[derive(Clone, Copy)]
         enum Cause {
             Idle,
             QueueFull = "queue-full",

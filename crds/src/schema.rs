@@ -5,6 +5,26 @@ use std::ops::RangeInclusive;
 use schemars::{Schema, json_schema};
 use serde_json::{Value, json};
 
+const LIST_TYPE: &str = "x-kubernetes-list-type";
+
+/// Makes server-side apply replace a list as a whole.
+pub(crate) fn atomic_list(list: &mut Schema) {
+    list.insert(LIST_TYPE.to_owned(), "atomic".into());
+}
+
+/// Makes a list's items unique.
+pub(crate) fn set_list(list: &mut Schema) {
+    list.insert(LIST_TYPE.to_owned(), "set".into());
+}
+
+/// Returns a transform that makes the field `key` identify a list's items.
+pub(crate) fn map_list(key: &'static str) -> impl FnMut(&mut Schema) {
+    move |list| {
+        list.insert(LIST_TYPE.to_owned(), "map".into());
+        list.insert("x-kubernetes-list-map-keys".to_owned(), json!([key]));
+    }
+}
+
 /// Returns the schema of a string that matches `pattern` and has at most `max_length` characters.
 pub(crate) fn string_schema(pattern: &str, max_length: u32, description: &str) -> Schema {
     json_schema!({

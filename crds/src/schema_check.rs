@@ -291,6 +291,6 @@ fn list_item_key(item: &Value, list_schema: &Value) -> Option<String> {
     Some(values.join(", "))
 }
 
-pub(crate) fn array_elements(list: &Value) -> impl Iterator<Item = &Value> {
+pub fn array_elements(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }

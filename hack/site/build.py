@@ -21,6 +21,9 @@ HOME = "README.md"
 INDEX = "docs/README.md"
 # Images, and the schemas that editors download, are published unchanged.
 ASSET_SUFFIXES = (".png", ".svg", ".schema.json")
+# Pages about the tests and the internals would crowd out the manual in the search, which cannot give a page less weight.
+UNSEARCHED_PREFIXES = ("e2e/README.md", "e2e/bench/", "e2e/suites/", "e2e/testkit/", "sidecar/")
+EXCLUDE_FROM_SEARCH = "---\nsearch: {exclude: true}\n---\n\n"
 # The first alternative skips code blocks. The group is the path of a relative link, without its anchor.
 LINK = re.compile(r"^ *```.*?^ *```|\]\((?!\w+:)([^)#\s]+)", re.DOTALL | re.MULTILINE)
 
@@ -73,7 +76,8 @@ def stage(path: str, pages: Path) -> None:
     if is_source_file(path):
         (pages / f"{path}.md").write_text(render_source_file(path))
     elif path.endswith(".md"):
-        (pages / path).write_text(adapt_page((ROOT / path).read_text()))
+        front_matter = EXCLUDE_FROM_SEARCH if path.startswith(UNSEARCHED_PREFIXES) else ""
+        (pages / path).write_text(front_matter + adapt_page((ROOT / path).read_text()))
     else:
         shutil.copy(ROOT / path, pages / path)
 
@@ -87,7 +91,7 @@ def render_source_file(path: str) -> str:
     source = ROOT / path
     text = "\n".join(sorted(entry.name for entry in source.iterdir())) if source.is_dir() else source.read_text()
     language = "yaml" if path.endswith(".yaml") else "text"
-    return f"---\nsearch: {{exclude: true}}\n---\n\n# {path}\n\n````{language}\n{text.rstrip()}\n````\n"
+    return f"{EXCLUDE_FROM_SEARCH}# {path}\n\n````{language}\n{text.rstrip()}\n````\n"
 
 
 def adapt_page(markdown: str) -> str:
@@ -106,7 +110,11 @@ def unescape_code(row: str) -> str:
 
 
 def read_navigation() -> list[dict[str, list[dict[str, str]]]]:
-    """Returns a tab for each section of the index, with the first link of each table row as an entry."""
+    """Returns a tab for each section of the index, with the first link of each table row as an entry.
+
+    The search also matches a tab's title, so "How-to guides" answers queries that start with "how to". Among equal
+    matches, it prefers pages whose tab has fewer words, so the references' title must not be shorter than the guides'.
+    """
     tabs = [{"Home": [{"Overview": HOME}, {"All pages": INDEX}]}]
     for section in (ROOT / INDEX).read_text().split("\n## ")[1:]:
         rows = re.findall(r"^\| \[([^]]+)\]\(([^)#]+)", section, re.MULTILINE)

@@ -55,11 +55,24 @@ spec:
       {{- end }}
       {{- end }}
       topologySpreadConstraints:
-      - topologyKey: kubernetes.io/hostname
+      {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
+      - topologyKey: {{ . }}
         maxSkew: 1
         whenUnsatisfiable: ScheduleAnyway
         labelSelector:
-          matchLabels: {{- include "sidecar-cache.labels" . | nindent 12 }}
+          matchLabels: {{- include "sidecar-cache.labels" $ | nindent 12 }}
+      {{- end }}
+      {{- if not .Values.affinity }}
+      # The scheduler ignores both constraints on nodes without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 1
+            podAffinityTerm:
+              topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "sidecar-cache.labels" . | nindent 18 }}
+      {{- end }}
       containers:
       - name: pause
         image: {{ .Values.pauseImage | quote }}

@@ -1,8 +1,5 @@
 //! ACME certificate settings, for hosts without cert-manager.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use crate::units::{DnsName, HttpUrl};
 
 /// Maximum number of ACME host names per listener. Each gets its own certificate.
@@ -12,35 +9,31 @@ const LETS_ENCRYPT_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/direc
 
 /// Obtains certificates from an ACME (RFC 8555) CA such as Let's Encrypt. Enabling this accepts the CA's
 /// terms of service.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct Acme {
     /// Host names to obtain certificates for, one certificate each. No certificate is requested for any other
     /// name.
     #[schemars(length(min = 1, max = MAX_ACME_HOSTS))]
+    #[serde_with(skip_apply)]
     pub hosts: Vec<DnsName>,
 
     /// Contact email address for notices from the CA.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 254))]
     pub email: Option<String>,
 
     /// ACME directory URL of the CA. Defaults to Let's Encrypt.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<HttpUrl>,
 
     /// Directory URL of a second CA, used if the first fails to issue a certificate.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_directory: Option<HttpUrl>,
 
     /// External account binding, for a CA that requires one. If two CAs are set, the binding is used with the
     /// CA that asks for it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_account: Option<ExternalAccount>,
 
     /// PEM file with the account key (ECDSA P-256). Sidecars behind the same host name that share this key
     /// can answer each other's challenges. Defaults to a key that each sidecar generates.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub account_key_file: Option<String>,
 
@@ -51,19 +44,18 @@ pub struct Acme {
 
     /// Directory that persists accounts, keys and certificates across restarts. Only the sidecar's user can
     /// read them.
-    #[serde(default = "default_state_directory")]
+    #[serde_inline_default("/var/lib/sidecar/acme".to_owned())]
     #[schemars(length(min = 1, max = 1024))]
     pub state_directory: String,
 
     /// PEM file with the CA certificates used to verify the ACME servers. Defaults to the system trust store.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub ca_file: Option<String>,
 }
 
 /// Binds the sidecar's ACME account to an existing account with the CA.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct ExternalAccount {
     /// Key ID issued by the CA.
     #[schemars(length(min = 1, max = 1024))]
@@ -75,8 +67,7 @@ pub struct ExternalAccount {
 }
 
 /// The ACME challenge type used to prove control of a host name.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum AcmeChallenge {
     #[default]
     Http01,
@@ -95,10 +86,6 @@ impl Acme {
         let host = host.as_str().trim_end_matches('.').to_ascii_lowercase();
         format!("{}/certificates/{host}.pem", self.state_directory.trim_end_matches('/'))
     }
-}
-
-fn default_state_directory() -> String {
-    "/var/lib/sidecar/acme".to_owned()
 }
 
 #[cfg(test)]

@@ -2,12 +2,9 @@
 
 use std::sync::LazyLock;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{
     ApiKeysSettings, AuthenticationSettings, BackendTls, ExternalAuthSettings, Jwt, LoginProvider,
-    Oauth2Proxy, OidcSettings, is_default,
+    Oauth2Proxy, OidcSettings,
 };
 
 /// Client authentication settings of a listener.
@@ -17,7 +14,7 @@ pub type Oidc = OidcSettings<OidcClientFiles, BackendTls>;
 pub type ExternalAuth = ExternalAuthSettings<BackendTls>;
 
 /// A file of API keys, reloaded when it is replaced.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct ApiKeysFile {
     /// File with one client per line: a name, a space, and a key of at least 16 characters. A name may have
     /// several keys. Empty lines and lines starting with `#` are ignored.
@@ -27,21 +24,18 @@ pub struct ApiKeysFile {
 
 /// HTTP Basic authentication, with user names and passwords from a file. The file is reloaded when it is
 /// replaced.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct PasswordsFile {
     /// File in `htpasswd -B` format, with one user per line: a name, a colon, and a bcrypt password hash.
     #[schemars(length(min = 1, max = 1024))]
     pub file: String,
 
     /// If true, the users in this file bypass the `allow` rules.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub always_allowed: bool,
 }
 
 /// The OIDC client credentials and session encryption secrets. The files are reloaded when they are replaced.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct OidcClientFiles {
     /// File with the client ID assigned by the issuer.
     #[schemars(length(min = 1, max = 1024))]
@@ -57,7 +51,6 @@ pub struct OidcClientFiles {
     pub cookie_secret_file: String,
 
     /// Enables compatibility with oauth2-proxy. Set by `sidecar login`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oauth2_proxy: Option<Oauth2Proxy>,
 }
 

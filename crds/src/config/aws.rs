@@ -1,8 +1,5 @@
 //! File-based AWS settings: signing keys for a site, and temporary credentials for the application.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{AwsCredentialsSettings, AwsSigv4Settings};
 use crate::units::FileMode;
 
@@ -10,24 +7,21 @@ pub type AwsSigv4 = AwsSigv4Settings<AwsKeyFiles>;
 
 /// The signing credentials. If no files are set, they come from the AWS environment: variables, a web
 /// identity, or the instance profile.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default)]
 pub struct AwsKeyFiles {
     /// File with the access key ID, reloaded when it is replaced. If this and secretKeyFile are unset,
     /// credentials come from the AWS environment: variables, a web identity, or the instance profile.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub access_key_file: Option<String>,
 
     /// File with the secret access key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub secret_key_file: Option<String>,
 }
 
 /// Exchanges a token for temporary AWS credentials and serves them to the application.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct AwsCredentials {
     #[serde(flatten)]
     pub settings: AwsCredentialsSettings,
@@ -43,11 +37,9 @@ pub struct AwsCredentials {
 
     /// Permissions of the authorization file, as a quoted string. Defaults to `"0600"`. Whoever can read the
     /// file can fetch credentials. In the volume that the operator adds to a pod, all containers can.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorization_mode: Option<FileMode>,
 
     /// PEM file with the CA certificates used to verify `sts`. Defaults to the Mozilla root CAs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub ca_file: Option<String>,
 }

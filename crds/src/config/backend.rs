@@ -28,15 +28,13 @@ pub enum BackendSource {
 }
 
 /// A backend source in serialized form. Exactly one source field must be set.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 struct RawWeightedSource {
     #[serde(flatten)]
     settings: BackendSettings<ServiceBackend>,
 
     /// Set by the operator in place of a backend reference that it could not resolve. It provides no
     /// backends, only the reason why requests get 503.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     unresolved: Option<UnresolvedBackend>,
 }
 
@@ -80,8 +78,8 @@ impl From<WeightedSource> for RawWeightedSource {
 }
 
 /// A Service port, identified by its name in the EndpointSlices rather than by the number that clients use.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default, Eq, Hash)]
 pub struct ServiceBackend {
     /// Namespace of the Service.
     #[schemars(length(min = 1, max = 63))]
@@ -100,21 +98,16 @@ pub struct ServiceBackend {
     #[serde(default, skip_serializing_if = "is_default")]
     pub transport: Transport,
     /// Uses only endpoints on the sidecar's node. Set for Services with `internalTrafficPolicy: Local`.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub node_local: bool,
     /// Timeout of the Service's `sessionAffinity: ClientIP`. All traffic from this pod counts as one client.
     /// Applies only if the Service is the sole backend source.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_affinity_timeout: Option<Duration>,
     /// Cluster IP and port of the Service, used while its EndpointSlices are unavailable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_address: Option<SocketAddr>,
     /// DNS records of a headless Service, used while its EndpointSlices are unavailable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headless_dns: Option<DnsBackend>,
     /// Set if the pod may lack permission to read the EndpointSlices. The sidecar then uses `clusterAddress`
     /// or `headlessDns` without reporting a problem.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub endpoints_optional: bool,
 }
 
@@ -129,28 +122,22 @@ impl WeightedSource {
 }
 
 /// A transport protocol, named as in Kubernetes ports.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[apply(crate::named_enum!)]
+#[derive(Default, Hash, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 #[schemars(inline)]
 pub enum Transport {
     #[default]
     #[serde(rename = "TCP")]
-    Tcp,
+    Tcp = "TCP",
     #[serde(rename = "UDP")]
-    Udp,
+    Udp = "UDP",
 }
 
 impl Transport {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Tcp => "TCP",
-            Self::Udp => "UDP",
-        }
-    }
-
     /// Parses the `protocol` of a Kubernetes port, which defaults to TCP. Returns `None` for unsupported
     /// protocols.
     pub fn from_protocol(protocol: Option<&str>) -> Option<Self> {
-        [Self::Tcp, Self::Udp].into_iter().find(|transport| transport.as_str() == protocol.unwrap_or("TCP"))
+        Self::ALL.into_iter().find(|transport| transport.name() == protocol.unwrap_or("TCP"))
     }
 }
 
@@ -163,8 +150,8 @@ pub enum AddressFamily {
 }
 
 /// A backend that the operator could not resolve.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default, Eq, Hash)]
 pub struct UnresolvedBackend {
     /// The unresolved object, such as `Service storage/minio`.
     pub what: String,
@@ -172,6 +159,5 @@ pub struct UnresolvedBackend {
     pub message: String,
     /// Whether the reference is invalid, as opposed to not ready yet. Requests routed to an invalid reference
     /// get 500 instead of 503.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub invalid: bool,
 }

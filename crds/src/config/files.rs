@@ -1,8 +1,5 @@
 //! Configuration files that the sidecar keeps up to date for the application.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{
     FileItemSettings, FileTemplate, FilesSettings, MAX_FILES, ReloadMethod, ReloadSettings, ReloadSignal,
     TemplateValue,
@@ -20,8 +17,7 @@ pub const MAX_FILES_START_TIMEOUT: Duration = Duration::from_secs(540);
 
 /// Files kept in sync with their sources. Each is replaced atomically when its source changes. If the source
 /// is missing or invalid, the last valid version is kept.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct Files {
     /// Directory for the files. Mount the whole directory in the application's container, because an
     /// individually mounted file is never updated.
@@ -34,20 +30,18 @@ pub struct Files {
     /// The files to manage. Removing an entry deletes its file.
     #[serde(default)]
     #[schemars(length(max = MAX_FILES))]
+    #[serde_with(skip_apply)]
     pub items: Vec<FileItem>,
 }
 
 /// A managed file. Exactly one of `key`, `file` and `template` must be set.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct FileItem {
     /// Source file to copy whenever it changes, such as one in a mounted ConfigMap.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub file: Option<String>,
 
     /// Template that combines values from multiple keys and files.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub template: Option<FileTemplate<TemplateValueFile>>,
 
     #[serde(flatten)]
@@ -55,16 +49,15 @@ pub struct FileItem {
 
     /// Command that must succeed before new content is accepted. `{}` is replaced with the path of a file
     /// with that content. For use outside Kubernetes only, as the sidecar image contains no other programs.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_COMMAND_ARGS))]
     pub command: Vec<String>,
 }
 
 /// The file that a template variable is read from, if it does not come from the key-value store.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Default, Eq)]
 pub struct TemplateValueFile {
     /// File that contains the value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub file: Option<String>,
 }
@@ -74,15 +67,13 @@ pub struct TemplateValueFile {
 pub type Reload = ReloadSettings<ReloadTarget>;
 
 /// The URL to call, or the PID file of the process to signal, when a file changes.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct ReloadTarget {
     /// URL to call. Retried a few times with backoff until it returns a 2xx status.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<HttpUrl>,
 
     /// File with the PID of the process to signal, if multiple processes have the same name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub pid_file: Option<String>,
 }

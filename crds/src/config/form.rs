@@ -1,7 +1,6 @@
 //! Listener types as the sidecar reads them, after the operator has resolved all references.
 
-use schemars::{JsonSchema, Schema};
-use serde::{Deserialize, Serialize};
+use schemars::Schema;
 use serde_json::Value;
 
 use super::{
@@ -27,7 +26,8 @@ pub type TcpRoute = settings::TcpRoute<ResolvedTypes>;
 pub type UdpListener = settings::UdpListener<ResolvedTypes>;
 
 /// A configuration has no shorthands, because the operator expands them.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Default)]
 pub struct NoShorthand {}
 
 /// A configuration file may be handwritten, so its schema does not restrict names or addresses.

@@ -1,32 +1,26 @@
 //! Workload identity: the certificate that identifies a sidecar's ServiceAccount.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{BackendTls, HttpListener, TcpListener};
 use crate::units::HttpUrl;
 
 /// Where the sidecar obtains its identity certificate. A certificate is requested only if the configuration
 /// needs one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct Identity {
     /// URL of the operator's certificate endpoint, such as
     /// `https://sidecar-operator-identity.sidecar-system.svc:8443`. If unset, no certificate is requested,
     /// and another process must maintain the key, certificate and CAs in the sidecar's directory.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer: Option<HttpUrl>,
 
     /// Trust domain of identities: `spiffe://TRUSTDOMAIN/ns/NAMESPACE/sa/ACCOUNT`. Changing it makes the
     /// sidecar request a new identity.
-    #[serde(default = "default_trust_domain")]
+    #[serde_inline_default("cluster.local".to_owned())]
     #[schemars(length(min = 1, max = 253))]
     pub trust_domain: String,
 
     /// URL of the operator's relay, such as `https://sidecar-operator-identity.sidecar-system.svc:8444`. The
     /// relay streams configuration and endpoint changes to the sidecar. If it is unreachable, the sidecar
     /// keeps the last known state and later falls back to the API server.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<HttpUrl>,
 }
 
@@ -47,8 +41,4 @@ pub(super) fn tcp_needs_identity(listener: &TcpListener) -> bool {
 
 fn needs_identity(tls: &BackendTls) -> bool {
     tls.identity.is_some()
-}
-
-fn default_trust_domain() -> String {
-    "cluster.local".to_owned()
 }

@@ -1,8 +1,5 @@
 //! JWT authentication of clients.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{BackendTls, JwksSettings, JwtSettings};
 
 /// Settings for validating JSON Web Tokens from one issuer.
@@ -12,10 +9,10 @@ pub type Jwt = JwtSettings<Jwks>;
 pub type Jwks = JwksSettings<JwksFile, BackendTls>;
 
 /// The file that a JSON Web Key Set is read from, if it is not fetched from a URL.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct JwksFile {
     /// File with the key set, at most 1 MiB. Reloaded when it is replaced.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub file: Option<String>,
 }

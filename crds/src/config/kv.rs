@@ -1,18 +1,13 @@
 //! Configuration of the key-value store: its HTTP API, peers and snapshots.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use super::{KvBucketSettings, KvSettings, WeightedSource, form::MAX_BACKEND_SOURCES, is_default, loopback};
+use super::{KvBucketSettings, KvSettings, WeightedSource, form::MAX_BACKEND_SOURCES, loopback};
 use crate::{
     names::KV_PEERS_PORT,
     units::{Duration, ListenAddress},
 };
 
 /// An in-memory key-value store that the application accesses over HTTP and that replicates to its peers.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct KvStore {
     /// Address of the HTTP API. `127.0.0.1` serves only local clients. Use `unix:/path` for a Unix socket.
     #[educe(Default = loopback())]
@@ -31,22 +26,18 @@ pub struct KvStore {
 
     /// Secret key for the digests that peers compare, so that outsiders cannot predict them. Must be the same
     /// on all peers. Defaults to a key derived from the shared key, if any.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
     pub digest_key: Option<String>,
 
     /// Peers to replicate with. If unset, the store is standalone.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub peers: Option<KvPeers>,
 
     /// Keeps encrypted snapshots in an S3 bucket. A store without running peers restores them before it is ready.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_bucket: Option<KvBucket>,
 }
 
 /// A bucket for snapshots, and the files with its keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct KvBucket {
     #[serde(flatten)]
     pub settings: KvBucketSettings,
@@ -56,70 +47,61 @@ pub struct KvBucket {
     pub seal_key_file: String,
 
     /// File with the access key ID. If this and secretKeyFile are unset, credentials come from the AWS environment.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub access_key_file: Option<String>,
 
     /// File with the secret access key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub secret_key_file: Option<String>,
 
     /// PEM file with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub ca_file: Option<String>,
 }
 
 /// The peers of a store. Exactly one of `identity`, `certificate`, `sharedKeyFile` and `plainText` must be
 /// set.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct KvPeers {
     /// Address to listen on for peers. Defaults to all addresses of the host or pod.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<ListenAddress>,
 
     /// Port that peers connect to.
-    #[serde(default = "default_peers_port")]
+    #[serde_inline_default(KV_PEERS_PORT)]
     #[schemars(range(min = 1, max = 65535))]
     pub port: u16,
 
     /// Sources of peer addresses. May include this store.
     #[schemars(length(min = 1, max = MAX_BACKEND_SOURCES))]
+    #[serde_with(skip_apply)]
     pub backends: Vec<WeightedSource>,
 
     /// Authenticates peers by their operator-issued identity. Peers in the same group are accepted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<KvIdentity>,
 
     /// Authenticates peers with certificate files. Any peer signed by the CA is accepted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<KvCertificate>,
 
     /// File with a key of at least 16 bytes, shared by all peers. Traffic is encrypted using certificates
     /// derived from it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub shared_key_file: Option<String>,
 
     /// Disables authentication and encryption. Anyone who can reach the port or intercept traffic can read
     /// and write all data.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub plain_text: bool,
 
     /// Time after which a new store becomes ready, though silent peers may have keys that it lacks. If unset, it waits.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync_timeout: Option<Duration>,
 }
 
 /// Identity-based peer authentication. Has no options.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Default)]
 pub struct KvIdentity {}
 
 /// The certificate and CAs for mutual TLS between peers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct KvCertificate {
     /// PEM file with the certificate, followed by any intermediates. Must be valid for server and client
     /// authentication.
@@ -137,8 +119,7 @@ pub struct KvCertificate {
 }
 
 /// Where data is persisted across restarts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct SnapshotDirectory {
     /// An existing directory used only by this store. It needs space for twice the size of the stored data.
     #[schemars(length(min = 1, max = 1024))]
@@ -156,8 +137,4 @@ impl KvStore {
     pub fn peer_sources(&self) -> &[WeightedSource] {
         self.peers.as_ref().map_or(&[], |peers| &peers.backends)
     }
-}
-
-fn default_peers_port() -> u16 {
-    KV_PEERS_PORT
 }

@@ -2,30 +2,23 @@
 
 use std::net::IpAddr;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{Hedging, HttpRoute, MeshAccess, Site, WeightedSource, is_default};
 
 /// The Services that a sidecar reaches through the mesh, and who may call its pod.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct Mesh {
     #[serde(flatten)]
     pub access: MeshAccess,
 
     /// Hedging of the pod's requests to Services that have no listener of their own. Disabled by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hedging: Option<Hedging>,
 
     /// The Services of the mesh.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<MeshService>,
 }
 
 /// A Service of the mesh.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct MeshService {
     /// Namespace of the Service. Its pods must have an identity in this namespace.
     #[schemars(length(min = 1, max = 63))]
@@ -36,22 +29,19 @@ pub struct MeshService {
     pub name: String,
 
     /// Cluster IPs of the Service.
-    #[serde(default, rename = "clusterIPs", skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "clusterIPs")]
     #[schemars(with = "Vec<String>")]
     pub cluster_ips: Vec<IpAddr>,
 
     /// Whether the Service is headless. Calls to the address of one of its pods go to that pod.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub headless: bool,
 
     /// TCP ports of the Service.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<MeshPort>,
 }
 
 /// A TCP port of a Service in the mesh.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct MeshPort {
     /// The port that clients connect to.
     #[schemars(range(min = 1, max = 65535))]
@@ -62,21 +52,17 @@ pub struct MeshPort {
     pub protocol: MeshProtocol,
 
     /// Sources of the port's backends.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backends: Vec<WeightedSource>,
 
     /// Sites for HTTP requests, as in an HTTP listener. Defaults to one site with `backends`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<Site>,
 
     /// Routes for HTTP requests, as in an HTTP listener.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<HttpRoute>,
 }
 
 /// How the mesh treats the connections to a port.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum MeshProtocol {
     /// The first bytes of each connection decide.
     #[default]

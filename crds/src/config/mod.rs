@@ -34,8 +34,6 @@ pub use jwt::*;
 pub use kv::*;
 pub use mesh::*;
 pub use oauth2_proxy::*;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 pub use server_check::*;
 pub use tls::*;
 pub use trace::*;
@@ -48,12 +46,11 @@ use crate::{
 };
 
 /// The complete configuration of one sidecar.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[apply(api_object)]
+#[derive(educe::Educe)]
 #[educe(Default)]
-#[serde(rename_all = "camelCase")]
 pub struct SidecarConfig {
     /// Set by the operator. Identifies the policy that this configuration was generated from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<PolicyReference>,
 
     /// Time allowed for in-flight requests to finish after SIGTERM, or after their listener or backend is
@@ -64,42 +61,36 @@ pub struct SidecarConfig {
 
     /// Set by the operator. Specifies how the sidecar obtains the certificate that identifies its
     /// ServiceAccount.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
 
     /// HTTP listeners. Each balances requests across the first site that has a healthy backend.
     #[serde(default)]
+    #[serde_with(skip_apply)]
     pub http: Vec<HttpListener>,
 
     /// TCP listeners. Each proxies every connection to one of its backends.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tcp: Vec<TcpListener>,
 
     /// UDP listeners. Each forwards a client's datagrams to one of its backends and returns the replies.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub udp: Vec<UdpListener>,
 
     /// Set by the operator. The Services that are reached over mutual TLS without a listener of their own.
     /// Used only by a sidecar that was started with `--mesh`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<Mesh>,
 
     /// A key-value store for the application, replicated among the sidecars in its group.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kv: Option<KvStore>,
 
     /// Configuration files that the sidecar keeps up to date for the application.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<Files>,
 
     /// Temporary AWS credentials for the application.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aws_credentials: Option<AwsCredentials>,
 }
 
 /// Identifies the policy and generation that a configuration was generated from.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq)]
 pub struct PolicyReference {
     /// Namespace of the policy.
     pub namespace: String,

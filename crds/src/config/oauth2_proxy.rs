@@ -1,8 +1,5 @@
 //! The login settings that reproduce oauth2-proxy's behavior. `sidecar login` derives them from its flags.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{HEADER_PATTERN, JwtAlgorithm, PRINTABLE_PATTERN, is_default};
 use crate::units::{DnsName, Duration, HttpUrl, IpNetwork};
 
@@ -10,12 +7,10 @@ use crate::units::{DnsName, Duration, HttpUrl, IpNetwork};
 /// original host and path from X-Auth-Request-Redirect, or from a trusted proxy's X-Forwarded-Host and
 /// X-Forwarded-Uri. A disallowed redirect target is replaced with `/`. Every request that does not accept
 /// JSON starts a login, and each refresh extends the session.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct Oauth2Proxy {
     /// Status code returned for every allowed request, for use as a forward-auth service. If unset, requests
     /// are proxied to the application.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 200, max = 599))]
     pub status: Option<u16>,
 
@@ -27,7 +22,6 @@ pub struct Oauth2Proxy {
     pub response_headers: bool,
 
     /// Name of the session cookie, to separate multiple logins on one host. Defaults to `_oauth2_proxy`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
     pub cookie_name: Option<String>,
 
@@ -40,7 +34,6 @@ pub struct Oauth2Proxy {
     pub cookies: LoginCookies,
 
     /// Stores sessions in Redis instead of cookies.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub redis_sessions: Option<RedisSessions>,
 
     /// Headers that identify the user.
@@ -48,19 +41,15 @@ pub struct Oauth2Proxy {
     pub headers: LoginHeaders,
 
     /// Restricts access by email address.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub allowed_emails: Option<AllowedEmails>,
 
     /// Restricts access to members of any of these groups.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_groups: Vec<String>,
 
     /// Groups of the users who authenticate with a password.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub password_groups: Vec<String>,
 
     /// Requests that skip authentication.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_routes: Vec<SkipRoute>,
 
     /// Applies `skipRoutes` to the X-Forwarded-Uri and X-Forwarded-Method of a trusted proxy's auth
@@ -69,17 +58,14 @@ pub struct Oauth2Proxy {
     pub trust_forwarded_uri: bool,
 
     /// Client networks that skip authentication.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_networks: Vec<IpNetwork>,
 
     /// Header in which a trusted proxy reports the client's address for `skipNetworks`. Defaults to
     /// X-Real-IP.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
     pub client_address_header: Option<String>,
 
     /// Regular expressions. A request whose path and query contain a match gets 401 instead of a login.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_patterns: Vec<String>,
 
     /// Never starts a login except at the `start` endpoint, and returns errors as JSON.
@@ -91,11 +77,9 @@ pub struct Oauth2Proxy {
     pub reject_invalid_tokens: bool,
 
     /// Paths of the health checks. The second one also checks `redisSessions`. Defaults to /ping and /ready.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub health_paths: Vec<String>,
 
     /// Path of the redirect URL on the request's host. Applies if `redirectUrl` is unset.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024), regex(pattern = PRINTABLE_PATTERN))]
     pub redirect_path: Option<String>,
 
@@ -104,12 +88,10 @@ pub struct Oauth2Proxy {
     pub relative_redirect: bool,
 
     /// Redirects plain HTTP requests to HTTPS. A request that names a port is redirected to this one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub https_redirect_port: Option<u16>,
 
     /// Shows a page with a button instead of redirecting to the provider.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub sign_in_page: Option<SignInPage>,
 
     /// Does not log allowed and denied logins.
@@ -118,27 +100,22 @@ pub struct Oauth2Proxy {
 }
 
 /// The provider-specific parts of a login.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct LoginProvider {
     /// Type of provider.
     pub kind: ProviderKind,
 
     /// Path of the authorization endpoint, if it is on the application's host.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024), regex(pattern = PRINTABLE_PATTERN))]
     pub authorization_path: Option<String>,
 
     /// URL that responds with 200 to a valid access token. For GitHub and Bitbucket, it also locates the API.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub validate_url: Option<HttpUrl>,
 
     /// URL that the sidecar calls at sign-out. `{id_token}` is replaced with the user's ID token.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub logout_url: Option<String>,
 
     /// The `resource` parameter, for Azure AD v1 and plain OAuth 2.0 providers.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
 
     /// PKCE method.
@@ -160,15 +137,12 @@ pub struct LoginProvider {
     pub allow_unverified_email: bool,
 
     /// Claims that may hold a token's audience; the first one present is checked. Defaults to aud.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub audience_claims: Vec<String>,
 
     /// Audiences to accept in all tokens, in addition to the client ID.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub extra_audiences: Vec<String>,
 
     /// Allowed signing algorithms. Defaults to all supported algorithms.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub algorithms: Vec<JwtAlgorithm>,
 
     /// Memberships that the provider must confirm at login.
@@ -176,78 +150,61 @@ pub struct LoginProvider {
     pub membership: RequiredMembership,
 
     /// File with a GitHub token that may list collaborators, or with a Google service account key.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub api_credentials_file: Option<String>,
 
     /// Reads the Google directory with application default credentials, which have the service account sign
     /// through the IAM API. They come from `apiCredentialsFile`, or else from the metadata server.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub default_credentials: Option<GoogleDefaultCredentials>,
 
     /// Google Workspace administrator whom the service account impersonates.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_email: Option<String>,
 
     /// Scope for reading a Google user's organization ID, which then becomes the preferred user name.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub organization_id_scope: Option<String>,
 
     /// Microsoft Graph property that names a group. Defaults to id.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
     pub group_field: Option<String>,
 }
 
 /// Settings for Google's application default credentials.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct GoogleDefaultCredentials {
     /// Email address of the service account that reads the directory. Defaults to that of the credentials.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub target_principal: Option<String>,
 
     /// Host and optional port of the metadata server. Defaults to 169.254.169.254.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata_host: Option<String>,
 }
 
 /// Memberships that are looked up in the provider's API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct RequiredMembership {
     /// GitHub organization or Bitbucket workspace.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub organization: Option<String>,
 
     /// GitHub teams in `organization`, or in the form ORGANIZATION:TEAM.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub teams: Vec<String>,
 
     /// GitHub or Bitbucket repository, in the form OWNER/NAME.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<String>,
 
     /// GitHub users who need no other membership.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<String>,
 
     /// Entra ID tenants.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<String>,
 
     /// GitLab projects. Each one that the user can access becomes the group project:NAME.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub projects: Vec<GitlabProject>,
 
     /// Google groups to check. Defaults to all groups of the user.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
 }
 
 /// A GitLab project and the role that it requires.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct GitlabProject {
     /// Path of the project, such as group/project.
     pub name: String,
@@ -258,8 +215,7 @@ pub struct GitlabProject {
 }
 
 /// The providers of oauth2-proxy.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum ProviderKind {
     #[default]
     Oidc,
@@ -282,8 +238,7 @@ pub enum ProviderKind {
 }
 
 /// A PKCE method (RFC 7636).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum CodeChallengeMethod {
     #[default]
     S256,
@@ -292,15 +247,12 @@ pub enum CodeChallengeMethod {
 }
 
 /// Attributes of the session cookie, and of the cookies of pending logins.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct LoginCookies {
     /// Cookie domains. The longest one that matches the host is used, and otherwise the shortest.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<DnsName>,
 
     /// Cookie path. Defaults to the whole site.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = r"^/[!-:<-~]*$"))]
     pub path: Option<String>,
 
@@ -317,21 +269,18 @@ pub struct LoginCookies {
     pub transient: bool,
 
     /// Time allowed to complete a login. Defaults to 15 minutes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub login_timeout: Option<Duration>,
 
     /// Gives every pending login its own cookie. Otherwise, logins that no page navigation started share one.
     pub per_request: bool,
 
     /// Maximum number of pending logins per browser. Defaults to three.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 255))]
     pub max_logins: Option<u8>,
 }
 
 /// The Redis or Valkey servers that store sessions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct RedisSessions {
     /// File with the `redis://`, `rediss://` or `unix://` URL of the server, which may include credentials.
     /// For Sentinel or a cluster, list one URL per line.
@@ -339,40 +288,32 @@ pub struct RedisSessions {
     pub urls_file: String,
 
     /// User name, which overrides the one in the URL.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub username: Option<String>,
 
     /// File with the password, which overrides the one in the URL.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub password_file: Option<String>,
 
     /// Treats the URLs as nodes of a Redis Cluster.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub cluster: bool,
 
     /// Treats the URLs as Sentinels, and uses the master with this name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sentinel_master: Option<String>,
 
     /// File with the password of the Sentinels.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub sentinel_password_file: Option<String>,
 
     /// PEM file with CAs to trust in addition to the system's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub ca_file: Option<String>,
 
     /// Does not verify the servers' certificates.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub insecure_skip_verify: bool,
 }
 
 /// A value of the SameSite cookie attribute.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum SameSite {
     #[default]
     Lax,
@@ -381,8 +322,7 @@ pub enum SameSite {
 }
 
 /// Variations of the identity headers.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct LoginHeaders {
     /// Does not send X-Forwarded-User and related headers to the application.
     pub omit_user: bool,
@@ -391,7 +331,6 @@ pub struct LoginHeaders {
     pub prefer_email: bool,
 
     /// File with the password for `basicRequest` and `basicResponse`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub password_file: Option<String>,
 
@@ -406,25 +345,20 @@ pub struct LoginHeaders {
 }
 
 /// The email addresses that may log in. An address must match a domain or be listed in the file.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct AllowedEmails {
     /// Domains. One that starts with a dot matches subdomains.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<String>,
 
     /// File with one address per line, reloaded when it changes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub file: Option<String>,
 }
 
 /// Matches requests that skip authentication. A request with an ambiguous path never matches.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct SkipRoute {
     /// Method to match, in uppercase. Defaults to any method.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
 
     /// Regular expression to search for in the path.
@@ -432,24 +366,19 @@ pub struct SkipRoute {
     pub pattern: String,
 
     /// Matches the paths in which the expression is not found.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub negate: bool,
 }
 
 /// The contents of the sign-in page.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct SignInPage {
     /// Name of the provider on the button.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub provider_name: Option<String>,
 
     /// HTML above the button.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub banner: Option<String>,
 
     /// HTML below the button.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub footer: Option<String>,
 
     /// Shows the page only at the `sign_in` endpoint. Other pages redirect to the provider.

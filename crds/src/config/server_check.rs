@@ -1,8 +1,5 @@
 //! Active health checks for TCP and UDP backends.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{BackendTls, PostgresCheckSettings, RedisCheckSettings, ServerCheckSettings};
 
 /// The health check applied to each backend of a TCP or UDP listener.
@@ -11,10 +8,11 @@ pub type PostgresCheck = PostgresCheckSettings<PasswordFile>;
 pub type RedisCheck = RedisCheckSettings<PasswordFile>;
 
 /// The password that a health check logs in with.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Default, Eq)]
 pub struct PasswordFile {
     /// File with the password. A trailing newline is ignored.
-    #[serde(rename = "passwordFile", default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "passwordFile")]
     #[schemars(length(min = 1, max = 1024))]
     pub path: Option<String>,
 }

@@ -1,9 +1,6 @@
 //! TLS settings for listeners and sites. Certificates come from the sidecar's identity or from files, which
 //! are reloaded when replaced.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{
     Acme, BackendTlsSettings, ListenerTlsSettings, SelfSigned, TcpBackendTlsSettings, TcpListenerTlsSettings,
     TlsVersion, TrustedAccounts,
@@ -14,36 +11,31 @@ const MAX_CERTIFICATES: u32 = 100;
 
 /// Serves TLS 1.2 and 1.3 with exactly one certificate source: files, ACME, a self-signed certificate, or the
 /// sidecar's identity.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default, Eq, Hash)]
 pub struct ListenerTls {
     /// PEM file with the listener's certificate, followed by any intermediates.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub certificate_file: Option<String>,
 
     /// PEM file with the certificate's private key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub key_file: Option<String>,
 
     /// File with the password for an encrypted (PKCS #8) key. A trailing newline is ignored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub key_password_file: Option<String>,
 
     /// Additional certificates, selected by SNI. The first that matches the server name is used. If none
     /// matches, the listener's main certificate is used.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_CERTIFICATES))]
     pub certificates: Vec<KeyPairFiles>,
 
     /// Obtains and renews certificates from an ACME CA such as Let's Encrypt, instead of using files.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme: Option<Acme>,
 
     /// Maximum TLS version. Defaults to `TLSv1.3`.
-    #[serde(default, skip_serializing_if = "TlsVersion::is_newest")]
+    #[serde(default, skip_serializing_if = "crate::settings::is_default")]
     pub max_version: TlsVersion,
 
     #[serde(flatten)]
@@ -57,8 +49,8 @@ pub type TcpListenerTls = TcpListenerTlsSettings<ListenerTls>;
 pub type TcpBackendTls = TcpBackendTlsSettings<BackendTls>;
 
 /// The CAs used to verify client certificates.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct ClientCaFile {
     /// PEM file with the CA certificates used to verify clients.
     #[schemars(length(min = 1, max = 1024))]
@@ -67,21 +59,18 @@ pub struct ClientCaFile {
 
 /// TLS settings for connections that the sidecar opens, to a backend or to a service such as a token issuer:
 /// trusted CAs, client certificate and protocol versions.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq, Hash)]
 pub struct BackendTls {
     /// Uses mutual TLS with the sidecar's identity, and trusts backends running as one of these accounts.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<TrustedAccounts>,
 
     /// PEM file with the CA certificates used to verify the server. Defaults to the system trust store, which
     /// is the Mozilla root CAs in the sidecar image.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub ca_file: Option<String>,
 
     /// Client certificate for servers that request one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub client_certificate: Option<KeyPairFiles>,
 
     #[serde(flatten)]
@@ -89,8 +78,8 @@ pub struct BackendTls {
 }
 
 /// A certificate and its key.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct KeyPairFiles {
     /// PEM file with the certificate, followed by any intermediates.
     #[schemars(length(min = 1, max = 1024))]
@@ -101,7 +90,6 @@ pub struct KeyPairFiles {
     pub key_file: String,
 
     /// File with the password for an encrypted (PKCS #8) key. A trailing newline is ignored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub key_password_file: Option<String>,
 }

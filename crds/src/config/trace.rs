@@ -1,8 +1,5 @@
 //! Request tracing configuration.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{BackendTls, TraceExportSettings, TracingSettings};
 
 /// Request tracing and trace export settings.
@@ -10,11 +7,12 @@ pub type Tracing = TracingSettings<TraceExport>;
 pub type TraceExport = TraceExportSettings<HeadersFile, BackendTls>;
 
 /// Headers to send to the trace collector.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct HeadersFile {
     /// File with headers to send to the collector, such as an API key, one `Name: value` per line. Read for
     /// each batch.
-    #[serde(rename = "headersFile", default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "headersFile")]
     #[schemars(length(min = 1, max = 1024))]
     pub path: Option<String>,
 }

@@ -18,7 +18,8 @@ const NOTICEABLE_PERCENT: u64 = 8;
 
 /// The end of one HTTP request, TCP connection or UDP datagram. Users see six outcomes. The other variants differ
 /// from one of those only in when they are reported as a problem.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[apply(crate::named_enum!)]
+#[derive(Default)]
 pub enum Outcome {
     /// The client got a status below 400 or a connection. It may have canceled the response.
     #[default]
@@ -77,20 +78,6 @@ pub struct OutcomeCounts {
 pub struct OutcomeCounters([AtomicU64; Outcome::ALL.len()]);
 
 impl Outcome {
-    pub const ALL: [Self; 11] = [
-        Self::Success,
-        Self::ClientError,
-        Self::RoutineClientError,
-        Self::Challenged,
-        Self::ServerError,
-        Self::GeneratedServerError,
-        Self::Abandoned,
-        Self::AbandonedLate,
-        Self::Refused,
-        Self::Interrupted,
-        Self::Denied,
-    ];
-
     /// Classifies a backend's complete response. gRPC's `CANCELLED` is 499.
     #[inline]
     pub fn for_status(status: u16) -> Self {

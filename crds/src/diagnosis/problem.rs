@@ -1,7 +1,5 @@
 //! A problem that a part of the sidecar reports in `/status`.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use super::Code;
@@ -27,7 +25,8 @@ pub enum OwnFault {
 }
 
 /// Anyone who reaches the admin port can read this, so it never has a request's path, headers or credentials.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{message}; {fix}")]
 #[serde(rename_all = "camelCase", default)]
 pub struct SidecarProblem {
     pub code: Code,
@@ -67,12 +66,5 @@ impl SidecarProblem {
     ) -> Self {
         let (subject, message, fix) = (subject.into(), message.into(), fix.into());
         Self { code, severity: code.severity(), subject, message, fix, ..Self::default() }
-    }
-}
-
-/// Formats the problem as one of the `remarks` in `/status`.
-impl fmt::Display for SidecarProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.message, self.fix)
     }
 }

@@ -2,7 +2,8 @@
 
 use super::Code;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[apply(crate::named_enum!)]
+#[derive(PartialOrd, Ord)]
 pub enum Symptom {
     NotDelivered,
     ServerErrors,
@@ -12,9 +13,6 @@ pub enum Symptom {
 }
 
 impl Symptom {
-    pub const ALL: [Self; 5] =
-        [Self::NotDelivered, Self::ServerErrors, Self::Refused, Self::Abandoned, Self::ClientErrors];
-
     pub fn code(self) -> Code {
         match self {
             Self::NotDelivered => Code::CallsNotDelivered,

@@ -1,13 +1,13 @@
 //! The names of the mesh's listeners in logs, metrics and `tap`.
 
-use std::fmt;
-
 /// A listener's name, split into its role and the rest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum MeshListenerName<'a> {
     /// Holds `NAMESPACE/SERVICE:PORT`.
+    #[display("mesh:{_0}")]
     Outbound(&'a str),
     /// Holds the application's port, followed by ` by IPv6` for that family.
+    #[display("mesh:inbound:{_0}")]
     Inbound(&'a str),
 }
 
@@ -16,15 +16,6 @@ impl<'a> MeshListenerName<'a> {
     pub fn parse(name: &'a str) -> Option<Self> {
         let rest = name.strip_prefix("mesh:")?;
         Some(rest.strip_prefix("inbound:").map_or(Self::Outbound(rest), Self::Inbound))
-    }
-}
-
-impl fmt::Display for MeshListenerName<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Outbound(target) => write!(f, "mesh:{target}"),
-            Self::Inbound(port) => write!(f, "mesh:inbound:{port}"),
-        }
     }
 }
 

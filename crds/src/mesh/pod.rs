@@ -1,7 +1,7 @@
 //! The environment variables through which the webhook enables the mesh in a sidecar. They cannot be part of
 //! the configuration, because they describe hosts file entries and kernel rules that last as long as the pod.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,8 @@ pub const STRICT_GENERATION_ENV_VAR: &str = "SIDECAR_STRICT_GENERATION";
 pub const POD_UID_ENV_VAR: &str = "SIDECAR_POD_UID";
 
 /// How traffic reaches the sidecar of a meshed pod.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[apply(crate::named_enum!)]
+#[derive(Default, Serialize, Deserialize)]
 pub enum MeshCapture {
     /// Kernel rules redirect TCP connections in both directions, and keep the caller's address.
     Transparent,
@@ -33,7 +34,8 @@ pub enum MeshCapture {
 }
 
 /// A container port of the pod and a Service port that leads to it, written as `8080=web:80`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{container_port}={service}:{service_port}")]
 pub struct ServedPort {
     pub container_port: u16,
     /// Name of a Service in the pod's namespace.
@@ -42,13 +44,6 @@ pub struct ServedPort {
 }
 
 impl MeshCapture {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::HostsFile => "HostsFile",
-            Self::Transparent => "Transparent",
-        }
-    }
-
     /// Returns `true` if kernel rules send outbound TCP connections to the sidecar.
     pub fn redirects(self) -> bool {
         self != Self::HostsFile
@@ -59,10 +54,8 @@ impl FromStr for MeshCapture {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let mut modes = [Self::HostsFile, Self::Transparent].into_iter();
-        modes.find(|mode| mode.as_str().eq_ignore_ascii_case(text)).ok_or_else(|| {
-            ValueError::new(format!("{text:?} is not a capture mode"), "use HostsFile or Transparent")
-        })
+        let mode = Self::ALL.into_iter().find(|mode| mode.name().eq_ignore_ascii_case(text));
+        mode.ok_or_else(|| ValueError::not(text, "a capture mode", "use HostsFile or Transparent"))
     }
 }
 
@@ -79,11 +72,5 @@ impl ServedPort {
             })
         };
         text.split(',').filter_map(parse).collect()
-    }
-}
-
-impl fmt::Display for ServedPort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}:{}", self.container_port, self.service, self.service_port)
     }
 }

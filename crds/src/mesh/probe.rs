@@ -11,18 +11,17 @@ pub const PROBES_ENV_VAR: &str = "SIDECAR_PROBES";
 pub const PROBE_TOKEN_HEADER: &str = "sidecar-probe-token";
 
 /// A probe or lifecycle hook that the webhook has pointed at the sidecar's admin port.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RewrittenProbe {
     /// The path that the kubelet requests on the admin port.
     pub path: String,
     /// Tells the kubelet from other callers, if the path is predictable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     /// The application's port, with any name resolved.
     pub port: u16,
     /// The probe's timeout. A lifecycle hook has none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_seconds: Option<u64>,
     /// The original handler, exactly as written: an object with the key `httpGet`, `tcpSocket` or `grpc`.
     pub handler: Value,

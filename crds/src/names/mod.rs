@@ -38,6 +38,16 @@ pub const CACHE_GROUP_PORT: u16 = 15474;
 /// Name of the peer port in the headless Service through which key-value stores find each other.
 pub const KV_PEERS_PORT_NAME: &str = "kv";
 
+/// The headers with which `sidecar cache warm` fills every zone of a cache group.
+pub mod cache_zones {
+    /// Sends a read to the members in this zone, and asks for [`OTHER_ZONES_HEADER`].
+    pub const TARGET_HEADER: &str = "sidecar-cache-target-zone";
+    /// The target that stands for the sidecar's own zone.
+    pub const OWN_ZONE: &str = ".";
+    /// Lists the zones besides the sidecar's own that have members, separated by spaces.
+    pub const OTHER_ZONES_HEADER: &str = "sidecar-cache-other-zones";
+}
+
 /// Names that a sidecar uses when it requests its identity certificate from the operator.
 pub mod identity {
     /// Audience of the ServiceAccount token. Only the operator accepts it, so the token is useless elsewhere.

@@ -1,8 +1,5 @@
 //! Authentication settings of a policy. Keys and passwords come from Secrets in the policy's namespace.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{ExternalAuthSpec, JwtSpec, OidcSpec, PasswordsSource, secret::secret_key};
 use crate::settings::AuthenticationSettings;
 
@@ -11,7 +8,7 @@ pub type AuthenticationSpec =
     AuthenticationSettings<ApiKeysSource, PasswordsSource, JwtSpec, OidcSpec, ExternalAuthSpec>;
 
 /// The source of client API keys.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct ApiKeysSource {
     /// Secret with one client per line: a name, a space, and an API key of at least 16 characters. Changes
     /// take effect within about a minute.

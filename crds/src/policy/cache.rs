@@ -1,8 +1,6 @@
 //! S3 cache settings of a policy. The operator adds an object name prefix, so that policies sharing a bucket
 //! have separate caches.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
@@ -21,8 +19,7 @@ pub const ENCRYPTION_KEY_FIELD: &str = "sealKey";
 
 /// Caches responses from the listener's backends on local disk, in a bucket that all pods of the policy
 /// share, or both.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 // These CEL rules bind each size to a variable to lower their estimated cost. API servers before Kubernetes
 // 1.34 assume that each direct field access reads 3 MiB, and would reject the CRD as too costly.
 #[schemars(extend("x-kubernetes-validations" = [json!({
@@ -42,7 +39,6 @@ pub struct CacheSpec {
     /// Name of the cache's group, and of its data on disk and in the bucket. Defaults to `kv.name`, or else
     /// the policy's name. To keep the data when you rename a policy, set this to the former name. A policy's
     /// groups and its store have the same name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63), regex(pattern = DATA_NAME_PATTERN))]
     pub name: Option<String>,
 
@@ -50,53 +46,45 @@ pub struct CacheSpec {
     pub settings: CacheSettings,
 
     /// Pools the disks of the pods that have the same cache name and ServiceAccount. `{}` enables it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<CacheGroupSpec>,
 
     /// Fetches only the missing parts of a signed range, with a key of the sidecar's own.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fill: Option<CacheFill<AwsKeysSecret>>,
 
     /// Secret with the bucket's credentials. `sealKey` encrypts cached responses and must be at least 16
     /// random bytes (`openssl rand -base64 32`); if it is missing, the bucket is not used. `accessKey` and
     /// `secretKey` authenticate to the store; if they are missing, the pod's web identity is used.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret: Option<SecretReference>,
 
     /// Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret: Option<SecretKeyReference>,
 }
 
 /// The pods that share their cached bytes over mutual TLS.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct CacheGroupSpec {
     /// Port on the pod's IP for the other members. Defaults to 15474, plus one for each earlier listener that has a
     /// group.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub port: Option<u16>,
 
     /// Makes the pods readers of another policy's group, which outlives them. Requires `local.capacity: 0`, and the
     /// same listener name, backends and `port` as that policy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<CacheGroupMembers>,
 
     /// ServiceAccounts besides the members' own that may read through the group.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub readers: Vec<AccountPattern>,
 }
 
 /// The pods that store a group's data.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct CacheGroupMembers {
     /// The members' `cache.name`, which defaults to the name of their SidecarPolicy in the same namespace.
     #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_NAME_PATTERN))]
     pub policy: String,
 
     /// The ServiceAccount that a member must have. Defaults to the one in the same namespace whose name is `policy`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountPattern>,
 }
 

@@ -1,13 +1,12 @@
 //! Captured names are Service names or external host names whose traffic the sidecar intercepts. Inside the
 //! pod, they resolve to a listener.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{BackendReference, ServiceReference};
 use crate::{
     config::Transport,
+    schema,
     settings::{CaptureFields, DnsBackend},
 };
 
@@ -20,8 +19,7 @@ const MAX_HOSTNAMES: u32 = 1;
 
 /// How the sidecar intercepts traffic to Services: through the pod's hosts file, or through kernel redirect
 /// rules.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 pub enum CaptureMode {
     HostsFile,
     Redirect,
@@ -35,23 +33,20 @@ impl super::SidecarPolicySpec {
 }
 
 /// The Service or host name whose traffic a listener intercepts. Such a listener has no address of its own.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct CapturedNames {
     /// Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
     /// change. Omit `address` and `port`. The Service's other ports are passed through. Requires
     /// `injection.mode` to resolve to `Native`, and affects only new pods.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceReference>,
 
     /// Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
     /// resolves to this listener, so its other ports work only if other listeners serve them. Use one
     /// listener per name.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(min = 1, max = MAX_HOSTNAMES),
         inner(length(min = 1, max = 253), regex(pattern = HOSTNAME_PATTERN)),
-        extend("x-kubernetes-list-type" = "set", "x-kubernetes-validations" = [json!({
+        transform = schema::set_list, extend("x-kubernetes-validations" = [json!({
             "rule": "!('localhost' in self)",
             "message": "localhost is the pod itself and cannot be captured: use another name",
             "refusedIf": "it is `localhost`",

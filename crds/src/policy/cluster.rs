@@ -39,23 +39,17 @@ pub struct ClusterSidecarPolicySpec {
 }
 
 /// Default values for namespaced policies, grouped by section.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct PolicyDefaults {
     pub http: HttpDefaults,
 }
 
 /// Defaults for the HTTP listener fields of the same names. Values that a listener sets take precedence.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct HttpDefaults {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLog>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub tracing: Option<TracingSpec>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_body_size: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rate_limits: Vec<RateLimit>,
     pub backend_limits: BackendLimits,
 }

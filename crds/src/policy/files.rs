@@ -2,20 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
     injection::MOUNT_PATH_PATTERN,
     secret::{SECRET_KEY_NAME_PATTERN, SECRET_NAME_PATTERN},
 };
-use crate::settings::{FileItemSettings, FileTemplate, FilesSettings, MAX_FILES};
+use crate::{
+    schema,
+    settings::{FileItemSettings, FileTemplate, FilesSettings, MAX_FILES},
+};
 
 /// Files that the sidecar keeps up to date for all containers in the pod. Each is replaced atomically, and
 /// keeps its content if its source is missing or invalid.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!(self.mountPath in ['/bin', '/etc', '/lib', '/lib64', '/run', '/sbin', '/usr', '/var', '/var/run']) && !['/dev', '/proc', '/sys'].exists(d, (self.mountPath + '/').startsWith(d + '/'))",
     "message": "mountPath must not hide a system directory: choose another one, such as /config",
@@ -39,16 +39,13 @@ pub struct FilesSpec {
 
     /// The files to manage. Changes apply to running pods. However, a newly referenced ConfigMap, Secret or
     /// key is mounted only in new pods.
-    #[schemars(
-        length(min = 1, max = MAX_FILES),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["path"])
-    )]
+    #[schemars(length(min = 1, max = MAX_FILES), transform = schema::map_list("path"))]
+    #[serde_with(skip_apply)]
     pub items: Vec<FileSpec>,
 }
 
 /// A managed file. Exactly one of `key`, `configMap`, `secret` and `template` must be set.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "[has(self.key), has(self.configMap), has(self.secret), has(self.template)].exists_one(set, set)",
     "message": "exactly one of key, configMap, secret and template is required",
@@ -67,7 +64,6 @@ pub struct FileSpec {
     pub object: ConfigMapOrSecretSource,
 
     /// Template that combines values from keys, ConfigMaps and Secrets.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub template: Option<FileTemplate<ConfigMapOrSecretSource>>,
 
     #[serde(flatten)]
@@ -82,23 +78,20 @@ impl FileSpec {
 }
 
 /// The ConfigMap or Secret that content is read from, if it does not come from the key-value store.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default)]
 pub struct ConfigMapOrSecretSource {
     /// Key of a ConfigMap in the policy's namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_map: Option<FileSourceReference>,
 
     /// Key of a Secret in the policy's namespace. The file stays in memory and is never written to the node's
     /// disk.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<FileSourceReference>,
 }
 
 /// A key of a ConfigMap or Secret. If it is missing, the pod still starts, and the file appears once the key
 /// exists.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct FileSourceReference {
     /// Name of the ConfigMap or Secret.
     #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_NAME_PATTERN))]
@@ -110,17 +103,14 @@ pub struct FileSourceReference {
 }
 
 /// The HTTP request that notifies the application of a changed file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct ReloadRequest {
     /// Port on 127.0.0.1 to send the reload request to. The request is retried a few times until it gets a
     /// 2xx status.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub port: Option<u16>,
 
     /// Path of the request, such as `/-/reload`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256), regex(pattern = "^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$"))]
     pub path: Option<String>,
 }
@@ -129,20 +119,12 @@ pub struct ReloadRequest {
 pub type FileSources<'a> = BTreeMap<(FileSourceKind, &'a str), BTreeSet<&'a str>>;
 
 /// The kind of Kubernetes object that a file is sourced from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The name is used in mount paths.
+#[apply(crate::named_enum!)]
+#[derive(PartialOrd, Ord)]
 pub enum FileSourceKind {
-    ConfigMap,
-    Secret,
-}
-
-impl FileSourceKind {
-    /// Returns the name used in mount paths.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::ConfigMap => "configmap",
-            Self::Secret => "secret",
-        }
-    }
+    ConfigMap = "configmap",
+    Secret = "secret",
 }
 
 impl ConfigMapOrSecretSource {

@@ -1,15 +1,17 @@
 //! Listener types as users write them in policies. The operator resolves them into [`config`](crate::config)
 //! types.
 
-use schemars::{JsonSchema, Schema};
-use serde::{Deserialize, Serialize};
+use schemars::Schema;
 
 use super::{
     AuthenticationSpec, AwsKeysSecret, CacheSpec, CapturedNames, ListenerTlsSpec, ServerCheckSpec,
     ServiceReference, SiteTlsSpec, TracingSpec,
 };
-use crate::settings::{
-    BackendSettings, HttpListener, L4Site, SettingsTypes, Site, TcpListener, TcpRoute, UdpListener,
+use crate::{
+    schema,
+    settings::{
+        BackendSettings, HttpListener, L4Site, SettingsTypes, Site, TcpListener, TcpRoute, UdpListener,
+    },
 };
 
 pub(super) const NAME_PATTERN: &str = "^[a-z0-9]+(-+[a-z0-9]+)*$";
@@ -31,13 +33,13 @@ pub type UdpListenerSpec = UdpListener<PolicyTypes>;
 pub type BackendReference = BackendSettings<ServiceReference>;
 
 /// The short form of an HTTP listener's only site.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Default)]
 pub struct HttpBackends {
     /// Sources of backends, short for one site named `main`. Use `sites` for more sources, TLS or failover.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(min = 1, max = PolicyTypes::MAX_BACKEND_SOURCES_PER_L4_GROUP),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
     pub backends: Vec<BackendReference>,
 }

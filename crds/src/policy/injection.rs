@@ -2,15 +2,12 @@
 
 use std::str::FromStr;
 
-use schemars::JsonSchema;
-use serde::{
-    Deserialize, Serialize,
-    de::{DeserializeOwned, IntoDeserializer, value},
-};
+use serde::de::{DeserializeOwned, IntoDeserializer, value};
 use serde_json::json;
 
 use super::{ForwardProxy, Rollout, secret::SECRET_NAME_PATTERN};
 use crate::{
+    schema,
     settings::is_default,
     units::{Duration, Quantity, ValueError},
 };
@@ -33,37 +30,28 @@ pub(super) const MOUNT_PATH_PATTERN: &str = "^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%
 
 /// The injected container. Changing any field except `drainTimeout`, `imagePullPolicy`, `imagePullSecrets`,
 /// `rollout`, `onChange` and `onMissed` marks running pods as outdated without updating them.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct Injection {
     /// Native injects a Kubernetes native sidecar in initContainers. Container injects a regular container.
     /// Auto uses Native if all nodes matching the pod's nodeSelector run 1.29 or later.
     pub mode: InjectionMode,
 
     /// Sidecar image. Defaults to the operator's sidecar image (the chart value `sidecarImage`).
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = MAX_IMAGE_LEN), regex(pattern = IMAGE_PATTERN))]
     pub image: Option<String>,
 
     /// Pull policy of the sidecar image. Defaults to the chart value `sidecarImage.pullPolicy`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     // An optional enum would list null as a value, which kubectl's client-side validation rejects here.
     #[schemars(with = "ImagePullPolicy")]
     pub image_pull_policy: Option<ImagePullPolicy>,
 
     /// Secrets to add to the pod's `imagePullSecrets`, besides those in the chart value
     /// `sidecarImage.pullSecrets`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(max = MAX_PULL_SECRETS),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(max = MAX_PULL_SECRETS), transform = schema::map_list("name"))]
     pub image_pull_secrets: Vec<ImagePullSecret>,
 
     /// Rolls out a new image, from the policy or the operator, to a fraction of new pods first. If unset, all
     /// new pods get it immediately.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,
 
     /// CPU, memory and ephemeral storage requests and limits for the sidecar.
@@ -71,16 +59,13 @@ pub struct Injection {
 
     /// Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600
     /// failures.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub startup_probe: Option<ProbeTimings>,
 
     /// Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3
     /// failures.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub liveness_probe: Option<ProbeTimings>,
 
     /// User ID of the sidecar. Defaults to `65532`. On OpenShift, the default is in the namespace's range.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = MAX_UID))]
     pub run_as_user: Option<u32>,
 
@@ -115,21 +100,17 @@ pub struct Injection {
 
     /// Forward proxy for the sidecar's requests to STS, cache stores and token issuers. Backends and the API
     /// server are never proxied.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<ForwardProxy>,
 
     /// Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. A pod
     /// that lacks one of them is rejected.
-    #[schemars(
-        length(max = MAX_VOLUME_MOUNTS),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["mountPath"])
-    )]
+    #[schemars(length(max = MAX_VOLUME_MOUNTS), transform = schema::map_list("mountPath"))]
+    #[serde_with(skip_apply)]
     pub volume_mounts: Vec<VolumeMount>,
 }
 
 /// When the kubelet pulls the sidecar image.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum ImagePullPolicy {
     Always,
     #[default]
@@ -146,7 +127,7 @@ impl FromStr for ImagePullPolicy {
 }
 
 /// A Secret with registry credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct ImagePullSecret {
     /// Name of the Secret in the pod's namespace.
     #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_NAME_PATTERN))]
@@ -154,33 +135,27 @@ pub struct ImagePullSecret {
 }
 
 /// Overrides for the timings of a Kubernetes probe.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct ProbeTimings {
     /// Seconds between the container's start and the first probe.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = MAX_PROBE_SECONDS))]
     pub initial_delay_seconds: Option<u32>,
 
     /// Seconds between probes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = MAX_PROBE_SECONDS))]
     pub period_seconds: Option<u32>,
 
     /// Seconds after which a probe fails.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = MAX_PROBE_SECONDS))]
     pub timeout_seconds: Option<u32>,
 
     /// Number of consecutive failures after which the kubelet restarts the sidecar.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = MAX_PROBE_FAILURES))]
     pub failure_threshold: Option<u32>,
 }
 
 /// A pod volume mounted in the sidecar.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [
     json!({
         "rule": "!self.name.startsWith('sidecar-')",
@@ -204,12 +179,12 @@ pub struct VolumeMount {
 
     /// Mounts the volume read-only. The sidecar can still connect to Unix sockets in the volume.
     #[serde(default)]
+    #[serde_with(skip_apply)]
     pub read_only: bool,
 }
 
 /// How the sidecar container is injected, which determines its lifecycle.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum InjectionMode {
     #[default]
     Auto,
@@ -218,8 +193,7 @@ pub enum InjectionMode {
 }
 
 /// The action taken on a pod that does not match its policy.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum DriftAction {
     #[default]
     Ignore,
@@ -227,12 +201,10 @@ pub enum DriftAction {
 }
 
 /// Log level of the sidecar.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, derive_more::Display,
-)]
+#[apply(api_enum_with_default)]
+#[derive(derive_more::Display)]
 #[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
-#[schemars(inline)]
 pub enum LogLevel {
     Error,
     Warn,
@@ -261,12 +233,11 @@ impl FromStr for InjectionMode {
 /// Parses an enum variant from its serialized name. `kind` and `names` appear in the error message.
 fn parse_variant<T: DeserializeOwned>(text: &str, kind: &str, names: &str) -> Result<T, ValueError> {
     T::deserialize(text.into_deserializer())
-        .map_err(|_: value::Error| ValueError::new(format!("{text:?} is not {kind}"), format!("use {names}")))
+        .map_err(|_: value::Error| ValueError::not(text, kind, format!("use {names}")))
 }
 
 /// Resource requests and limits.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [
     json!({
         "rule": "!has(self.requests) || !has(self.limits) || !has(self.requests.cpu) || !has(self.limits.cpu) || quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu))) <= 0",
@@ -293,18 +264,15 @@ pub struct Resources {
 }
 
 /// Resource quantities. For their defaults, see `requests` and `limits` in `injection.resources`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct ResourceAmounts {
     /// CPU in cores, such as `50m` or `2`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Quantity>,
     /// Memory in bytes, such as `128Mi`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<Quantity>,
     /// Local storage in bytes, such as `64Mi`, for the sidecar's log. The size of a cache's emptyDir is added
     /// to it. Kubernetes limits a pod to the sum of its containers' limits, so set a limit only if the other
     /// containers have one too.
-    #[serde(rename = "ephemeral-storage", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "ephemeral-storage")]
     pub ephemeral_storage: Option<Quantity>,
 }

@@ -1,8 +1,5 @@
 //! JWT settings of a policy. The key set comes from a URL or a Secret in the policy's namespace.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{SiteTlsSpec, secret::secret_key};
 use crate::settings::{JwksSettings, JwtSettings};
 
@@ -10,10 +7,9 @@ use crate::settings::{JwksSettings, JwtSettings};
 pub type JwtSpec = JwtSettings<JwksSettings<JwksSource, SiteTlsSpec>>;
 
 /// The Secret that a JSON Web Key Set is read from, if it is not fetched from a URL.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct JwksSource {
     /// Secret with the key set. Changes take effect within about a minute.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<JwksSecret>,
 }
 

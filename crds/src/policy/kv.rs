@@ -1,8 +1,5 @@
 //! Key-value store settings of a policy. The operator adds the peers.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{SecretKeyReference, SecretReference, injection::MOUNT_PATH_PATTERN};
 use crate::settings::{KvBucketSettings, KvSettings};
 
@@ -10,13 +7,12 @@ use crate::settings::{KvBucketSettings, KvSettings};
 pub(super) const DATA_NAME_PATTERN: &str = r"^(cluster/)?[a-z0-9]+((-+|\.)[a-z0-9]+)*$";
 
 /// An in-memory key-value store in each sidecar, with an HTTP API for the application.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, derive_more::Deref)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default, derive_more::Deref)]
 pub struct KvSpec {
     /// Name of the store, which all policies in the namespace that use this name share. Defaults to the
     /// policy's name. To keep the data when you rename a policy, set this to the former name, which is
     /// `cluster/NAME` for a ClusterSidecarPolicy. Another name is another store.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63), regex(pattern = DATA_NAME_PATTERN))]
     pub name: Option<String>,
 
@@ -25,13 +21,11 @@ pub struct KvSpec {
     pub settings: KvSettings<SnapshotMount>,
 
     /// Keeps encrypted snapshots in an S3 bucket, so that the data outlives all pods.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_bucket: Option<KvBucketSpec>,
 }
 
 /// A bucket for snapshots, and the Secrets with its keys.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct KvBucketSpec {
     #[serde(flatten)]
     pub settings: KvBucketSettings,
@@ -41,13 +35,11 @@ pub struct KvBucketSpec {
     pub credentials_secret: SecretReference,
 
     /// Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret: Option<SecretKeyReference>,
 }
 
 /// Where a pod persists its data across restarts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct SnapshotMount {
     /// Directory under one of `injection.volumeMounts`, with space for twice the data. Each pod needs its own
     /// volume, as in a StatefulSet.

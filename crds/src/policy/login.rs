@@ -1,9 +1,6 @@
 //! Login settings of a policy. Passwords and OIDC client credentials come from Secrets in the policy's
 //! namespace.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{SecretReference, SiteTlsSpec, secret::secret_key};
 use crate::settings::{ExternalAuthSettings, OidcSettings};
 
@@ -19,8 +16,7 @@ pub type OidcSpec = OidcSettings<OidcClientSource, SiteTlsSpec>;
 pub type ExternalAuthSpec = ExternalAuthSettings<SiteTlsSpec>;
 
 /// The source of a listener's OIDC client credentials.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct OidcClientSource {
     /// Secret with the keys `client-id`, `client-secret` and `cookie-secret`. The issuer assigns the first
     /// two. `cookie-secret` encrypts sessions and must be at least 16 characters long (`openssl rand -hex
@@ -30,7 +26,7 @@ pub struct OidcClientSource {
 }
 
 /// HTTP Basic authentication, with user names and passwords from a Secret.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct PasswordsSource {
     /// Secret in `htpasswd -B` format, with one user per line: a name, a colon, and a bcrypt password hash.
     /// Changes take effect within about a minute.

@@ -1,10 +1,10 @@
 //! The `mesh` block of a policy.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer};
 
 use super::form::NAME_PATTERN;
 use crate::{
+    schema,
     settings::{Hedging, MAX_ITEMS_PER_MESH_RULE, MeshAccess},
     units::IpNetwork,
 };
@@ -15,50 +15,44 @@ const MAX_EXCLUDED_SERVICES: u32 = 256;
 const SERVICE_PATTERN: &str = "^([a-z0-9]+(-+[a-z0-9]+)*/)?[a-z0-9]+(-+[a-z0-9]+)*$";
 
 /// Selects the Services of a mesh, and who may call its pods.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct MeshSpec {
     #[serde(flatten, deserialize_with = "access_with_implied_mode")]
     pub access: MeshAccess,
 
     /// Other namespaces whose Services Strict mode never calls in plaintext, and the hosts file captures. Each
     /// must export its Services to this namespace with the `sidecar.io/export-to` annotation.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_NAMESPACES),
         inner(length(min = 1, max = 63), regex(pattern = NAME_PATTERN)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub namespaces: Vec<String>,
 
     /// Services that are called directly and in plaintext, as `NAME` or `NAMESPACE/NAME`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_EXCLUDED_SERVICES),
         inner(length(min = 1, max = 127), regex(pattern = SERVICE_PATTERN)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub exclude: Vec<String>,
 
     /// TCP ports that bypass the sidecar in both directions, with no encryption and no access rules. Applies to
     /// new pods, and not with `capture: HostsFile`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_ITEMS_PER_MESH_RULE),
         inner(range(min = 1, max = 65535)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub skip_ports: Vec<u16>,
 
     /// Networks that the application calls without the sidecar. Applies to new pods, and not with
     /// `capture: HostsFile`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "set"))]
+    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), transform = schema::set_list)]
     pub skip_networks: Vec<IpNetwork>,
 
     /// Sends a late request to a second pod too, and uses the first answer. `{}` turns it on for the calls that these
     /// pods make to Services without a listener. Disabled by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hedging: Option<Hedging>,
 }
 

@@ -48,7 +48,6 @@ pub use replacement::*;
 pub use rollout::*;
 pub use routes::{service_for_backend_ref as routed_service, service_for_mirror_ref};
 pub use s3::*;
-use schemars::JsonSchema;
 pub use secret::*;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
@@ -75,7 +74,8 @@ const MAX_LISTENERS: u32 = 16;
 const DEFAULT_SITE_NAME: &str = "main";
 
 /// Configures the sidecar for opted-in pods in this namespace.
-#[derive(CustomResource, Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(CustomResource, Default)]
 #[expect(clippy::duplicated_attributes, reason = "several print columns have the same type")]
 #[kube(
     group = "sidecar.io",
@@ -122,7 +122,7 @@ const DEFAULT_SITE_NAME: &str = "main";
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 // `remote` turns the derived code into functions, which the implementations below wrap.
-#[serde(rename_all = "camelCase", remote = "Self")]
+#[serde(remote = "Self")]
 #[schemars(!remote, extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.http) || self.http.all(l, !l.address.startsWith('unix:') || self.injection.volumeMounts.exists(m, l.address.startsWith('unix:' + m.mountPath + '/')))",
     "message": "a listener's Unix socket must be in a pod volume: add the volume to injection.volumeMounts",
@@ -214,7 +214,6 @@ pub struct SidecarPolicySpec {
     /// Adds this policy's settings to selected pods whose sidecar is configured by another policy. On
     /// conflict, the other policy wins. A mesh is added even without this. If every policy that selects a pod sets
     /// `combine`, the first one is the main policy.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub combine: bool,
 
     /// Settings for the injected sidecar container.
@@ -226,41 +225,38 @@ pub struct SidecarPolicySpec {
     /// the node agent if that is installed, and otherwise an init container with the `NET_ADMIN` capability.
     /// Defaults to Redirect with `mesh`. Otherwise it defaults to HostsFile, except for a name whose calls would
     /// then miss a listener's TLS.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "CaptureMode")]
     pub capture: Option<CaptureMode>,
 
     /// Balances the TCP traffic of every selected pod, and encrypts it with mutual TLS
     /// between meshed pods. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only
     /// new pods join or leave the mesh, but its mode and rules apply immediately.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<MeshSpec>,
 
     /// HTTP listeners that the sidecar opens for the application.
     #[serde(default)]
     #[schemars(
         length(max = MAX_LISTENERS),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]),
+        transform = schema::map_list("name"),
         extend("x-kubernetes-validations" = [schema::unique_addresses_rule(), schema::unique_intercepted_hosts_rule()])
     )]
+    #[serde_with(skip_apply)]
     pub http: Vec<HttpListenerSpec>,
 
     /// TCP listeners that the sidecar opens for the application. Each connection is proxied unchanged to one
     /// backend.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_LISTENERS),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]),
+        transform = schema::map_list("name"),
         extend("x-kubernetes-validations" = [schema::unique_addresses_rule(), schema::unique_intercepted_hosts_rule()])
     )]
     pub tcp: Vec<TcpListenerSpec>,
 
     /// UDP listeners that the sidecar opens for the application. Each client's datagrams are proxied to one
     /// backend.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_LISTENERS),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]),
+        transform = schema::map_list("name"),
         extend("x-kubernetes-validations" = [json!({
             "rule": "self.all(a, has(a.service) || has(a.hostnames) || self.exists_one(b, !has(b.service) && !has(b.hostnames) && a.port == b.port && (a.address == b.address || a.address in ['0.0.0.0', '::'] || b.address in ['0.0.0.0', '::'])))",
             "message": "two listeners must not have the same address and port: change one of them",
@@ -271,19 +267,15 @@ pub struct SidecarPolicySpec {
 
     /// Caches S3 for unmodified applications. Adds the HTTP listener `s3` on 127.0.0.1:15469, and sets
     /// `AWS_ENDPOINT_URL_S3` in new pods. Each client keeps the rights of its own credentials.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Spec>,
 
     /// A key-value store on 127.0.0.1, shared by all pods of the policy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kv: Option<KvSpec>,
 
     /// Configuration files that the sidecar keeps up to date, for applications that only read files.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<FilesSpec>,
 
     /// Temporary AWS or MinIO credentials for the pod's containers, instead of static secrets.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aws_credentials: Option<AwsCredentialsSpec>,
 }
 

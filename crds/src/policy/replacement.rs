@@ -2,13 +2,11 @@
 //! them.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 /// An attempt to replace a pod whose sidecar does not match the policy.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct PodReplacement {
     /// UID of the pod.
     pub uid: String,
@@ -30,13 +28,13 @@ pub struct PodReplacement {
 
     /// The problem and a suggested fix.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde_with(skip_apply)]
     pub message: Option<String>,
 
     /// UID of the controller that replaces the pod. Empty if there is none.
     pub owner: String,
 
     /// Reference to the controller, used to read its desired replica count.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller: Option<ControllerReference>,
 
     /// Revision of the controller's pod template, if its pods have one.
@@ -56,8 +54,7 @@ pub struct PodReplacement {
 }
 
 /// The controller that recreates an evicted pod, such as a ReplicaSet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct ControllerReference {
     /// API version of the object.
     pub api_version: String,
@@ -68,8 +65,8 @@ pub struct ControllerReference {
 }
 
 /// The state of a pod replacement.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
+#[derive(PartialOrd, Ord)]
 pub enum ReplacementState {
     Unchanged,
     Bare,

@@ -1,16 +1,12 @@
 //! Canary rollout of a new sidecar image to new pods: the policy settings and the reported status.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use super::injection::{IMAGE_PATTERN, MAX_IMAGE_LEN};
 use crate::units::{Duration, Percent};
 
 /// How a new image is rolled out to new pods. Running pods keep their image.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct Rollout {
     /// Percentage of new pods that get the new image first. The rest get the previous image.
     #[educe(Default = Percent::TEN)]
@@ -26,14 +22,12 @@ pub struct Rollout {
     pub proceed: PromotionMode,
 
     /// Promotes this image to all new pods immediately, even after a halted rollout.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = MAX_IMAGE_LEN), regex(pattern = IMAGE_PATTERN))]
     pub approved_image: Option<String>,
 }
 
 /// How a canary image is promoted to all new pods.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum PromotionMode {
     #[default]
     Automatic,
@@ -41,14 +35,12 @@ pub enum PromotionMode {
 }
 
 /// The status of a sidecar image rollout.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct RolloutStatus {
     /// Image for all new pods other than canaries.
     pub stable_image: String,
 
     /// Image being rolled out, or whose rollout was halted.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub next_image: Option<String>,
 
     /// Stable: no rollout is in progress. Canary: some new pods get the next image. Approving: the canary
@@ -57,22 +49,18 @@ pub struct RolloutStatus {
     pub phase: RolloutPhase,
 
     /// Start time of a running canary sidecar.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
 
     /// Start time of a canary sidecar whose pod has completed. It still counts toward `rollout.window`, even
     /// after the pod is deleted.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub completed_since: Option<Time>,
 
     /// The pod whose sidecar failed, and the reason.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
 }
 
 /// The phase of an image rollout.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum RolloutPhase {
     #[default]
     Stable,

@@ -3,8 +3,6 @@
 
 use std::net::SocketAddr;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
@@ -15,14 +13,14 @@ use super::{
 use crate::{
     names::{CACHE_GROUP_PORT, S3_LISTENER, S3_PORT, aws},
     settings::{
-        AWS_NAME_PATTERN, CacheSettings, DnsBackend, Hedging, KmsObjectPolicy, LocalCache, is_default,
+        AWS_NAME_PATTERN, CacheSettings, CacheZones, DnsBackend, Hedging, KmsObjectPolicy, LocalCache,
+        is_default,
     },
     units::{Duration, HttpUrl, PathGlob, ValueError},
 };
 
 /// A cached S3 endpoint for the pod's containers.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.endpoint) || self.endpoint.matches('://[^/]+/?$')",
     "message": "endpoint must not have a path: clients name the bucket",
@@ -43,40 +41,32 @@ pub struct S3Spec {
 
     /// URL of another store, such as `http://minio:9000`. A host of the form `NAME` or `NAME.NAMESPACE.svc` is a
     /// Service. Defaults to AWS's endpoint for `region`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<HttpUrl>,
 
     /// Secret with the pod's credentials in the keys `accessKey` and `secretKey`. Defaults to each container's own
     /// keys or role.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret: Option<SecretReference>,
 
     /// Signs requests that have any session token as the pod, which containers with IRSA need to use the cache.
     /// The sidecar cannot verify these sessions, so a narrower, expired or forged one gets all of the pod's rights.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub any_session_acts_as_pod: bool,
 
     /// Gives `region`, and a random key that stands for `credentialsSecret`, to containers that set none. These
     /// hide a region or credentials in the image or on the node, also from the clients of other AWS services.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub inject_region_and_keys: bool,
 
     /// Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret: Option<SecretKeyReference>,
 
     /// Settings of the cache. Defaults to 1Gi of local disk.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<S3CacheSpec>,
 
     /// Requests an object a second time if its response is late. `{enabled: false}` turns it off. Defaults to on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hedging: Option<Hedging>,
 }
 
 /// The cache of the S3 endpoint.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.members) || !(has(self.name) || has(self.local) || has(self.group))",
     "message": "members cannot be used with name, local or group, which belong in the members' policy",
@@ -85,31 +75,25 @@ pub struct S3Spec {
 pub struct S3CacheSpec {
     /// Reads through the permanent members that have this name for their cache and their ServiceAccount. They
     /// must be in the pod's namespace, and have the same `region` and `endpoint`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63), regex(pattern = DATA_NAME_PATTERN))]
     pub members: Option<String>,
 
     /// Name of the cache's group, and of its data on disk. Defaults to `kv.name`, or else the policy's name.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 55), regex(pattern = DATA_NAME_PATTERN))]
     pub name: Option<String>,
 
     /// The cache on local disk, whose files are not encrypted.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub local: Option<LocalCache>,
 
     /// Pools the disks of the pods that have the same cache name and ServiceAccount. `{}` enables it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<CacheGroupSpec>,
 
     /// Time for which a role that the store has allowed to read an object gets hits without another request. At
     /// most 1h, or 24h with `immutable`. Defaults to the time that `members` have, or else `0s`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub revalidate_after: Option<Duration>,
 
     /// Limits `revalidateAfter` to the paths of objects that never change, such as `*.parquet` or
     /// `/BUCKET/models/*`. Required for `revalidateAfter` in a group.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = 64))]
     pub immutable: Vec<PathGlob>,
 
@@ -117,6 +101,12 @@ pub struct S3CacheSpec {
     /// may not use the key. Defaults to `Bypass`.
     #[serde(skip_serializing_if = "is_default")]
     pub kms_objects: KmsObjectPolicy,
+
+    /// Whether each zone of a group has its own copy. Separate reads only from members in the pod's zone, and from
+    /// the store if there is none. Pooled reads from all members, so their capacities add up. Defaults to
+    /// `Separate` for AWS S3, else `Pooled`.
+    #[schemars(with = "CacheZones")]
+    pub zones: Option<CacheZones>,
 }
 
 impl S3Spec {
@@ -176,15 +166,22 @@ fn named_service(endpoint: &HttpUrl) -> Option<ServiceReference> {
 impl S3CacheSpec {
     /// Returns `None` if the cache has neither disk space nor a group.
     fn into_cache(self) -> Result<Option<CacheSpec>, ValueError> {
-        let Self { members, name, mut local, mut group, revalidate_after, immutable, kms_objects } = self;
+        let Self { members, name, mut local, mut group, revalidate_after, immutable, kms_objects, zones } =
+            self;
         if let Some(policy) = members {
             local = Some(LocalCache { capacity: "0".parse()?, directory: None });
             let members = Some(CacheGroupMembers { policy, account: None });
             // The default port would depend on the reader's other listeners.
             group = Some(CacheGroupSpec { port: Some(CACHE_GROUP_PORT), members, readers: Vec::new() });
         }
-        let settings =
-            CacheSettings { local, revalidate_after, immutable, kms_objects, ..CacheSettings::default() };
+        let settings = CacheSettings {
+            local,
+            revalidate_after,
+            immutable,
+            kms_objects,
+            zones,
+            ..CacheSettings::default()
+        };
         let has_storage = group.is_some() || settings.disk_tier().is_some();
         let cache =
             CacheSpec { name, settings, group, fill: None, credentials_secret: None, ca_secret: None };

@@ -1,9 +1,6 @@
 //! TCP and UDP health check settings of a policy. Passwords and CAs come from Secrets in the policy's
 //! namespace.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{SiteTlsSpec, secret::secret_key};
 use crate::settings::ServerCheckSettings;
 
@@ -11,10 +8,11 @@ use crate::settings::ServerCheckSettings;
 pub type ServerCheckSpec = ServerCheckSettings<HealthCheckPassword, SiteTlsSpec>;
 
 /// The password that a health check logs in with.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Default)]
 pub struct HealthCheckPassword {
     /// Secret with the password. Changes take effect within about a minute.
-    #[serde(rename = "passwordSecret", default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "passwordSecret")]
     pub secret: Option<PasswordSecret>,
 }
 

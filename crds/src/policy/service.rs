@@ -1,8 +1,5 @@
 //! Service references in a policy. The operator resolves them into [`config`](crate::config) types.
 
-use std::borrow::Cow;
-
-use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 use super::form::NAME_PATTERN;
@@ -10,8 +7,7 @@ use crate::{schema, settings::is_default};
 
 /// A Service in the policy's namespace, or in a namespace that allows access with the `sidecar.io/export-to`
 /// annotation.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct ServiceReference {
     /// Name of the Service, such as `api`, without its namespace or domain.
     #[schemars(length(min = 1, max = 63), regex(pattern = NAME_PATTERN))]
@@ -19,7 +15,6 @@ pub struct ServiceReference {
 
     /// Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
     /// allow access with the `sidecar.io/export-to` annotation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = NAME_PATTERN))]
     pub namespace: Option<String>,
 
@@ -62,21 +57,12 @@ impl ServicePort {
     }
 }
 
-impl JsonSchema for ServicePort {
-    fn schema_name() -> Cow<'static, str> {
-        "ServicePort".into()
-    }
-
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        schema::string_or_integer_schema(
-            NAME_PATTERN,
-            63,
-            1..=65535,
-            Some("Number or name of the Service port (not the target port)."),
-        )
-    }
-}
+unit_schema!(
+    ServicePort,
+    schema::string_or_integer_schema(
+        NAME_PATTERN,
+        63,
+        1..=65535,
+        Some("Number or name of the Service port (not the target port).")
+    )
+);

@@ -1,11 +1,9 @@
 //! The status that the controller reports for a policy.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use super::{PodReplacement, RolloutStatus, replacement};
-use crate::settings::is_default;
+use crate::{schema, settings::is_default};
 
 /// Condition types, in dependency order, and the reasons that readers of a status act on.
 pub mod conditions {
@@ -64,44 +62,34 @@ pub mod conditions {
 const MAX_CONDITIONS: u32 = 16;
 
 /// The most recently observed status of the policy.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct SidecarPolicyStatus {
     /// `metadata.generation` of the policy that this status describes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
     /// Accepted, ResolvedRefs, Programmed and Ready are always present. Healthy, Enforced, Effective and
     /// Replaced appear only when not True, Conflicted only when True, and MutualTLS only with a mesh. Messages
     /// suggest a fix.
-    #[schemars(
-        length(max = MAX_CONDITIONS),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"])
-    )]
+    #[schemars(length(max = MAX_CONDITIONS), transform = schema::map_list("type"))]
+    #[serde_with(skip_apply)]
     pub conditions: Vec<Condition>,
 
     /// Counts of the pods that this policy applies to.
     pub pods: PodCounts,
 
     /// Status of the image rollout, if injection.rollout is set.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutStatus>,
 
     /// Pods that are being replaced or cannot be replaced. Reported only if injection.onMissed or
     /// injection.onChange is `Restart`.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "replacement::deserialize_lenient")]
-    #[schemars(
-        length(max = 1000),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["uid"])
-    )]
+    #[serde(deserialize_with = "replacement::deserialize_lenient")]
+    #[schemars(length(max = 1000), transform = schema::map_list("uid"))]
     pub replacements: Vec<PodReplacement>,
 }
 
 /// Counts of opted-in pods that have not terminated.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, derive_more::Add,
-)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Copy, derive_more::Add)]
 pub struct PodCounts {
     /// Pods that this policy applies to.
     pub matched: u32,

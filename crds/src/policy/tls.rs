@@ -1,12 +1,11 @@
 //! TLS settings of a policy. Certificates, keys and CAs come from Secrets in the policy's namespace, which
 //! are mounted only in the sidecar.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::secret::{SecretReference, secret_key};
 use crate::{
+    schema,
     settings::{
         BackendTlsSettings, ListenerTlsSettings, MAX_ACCOUNTS, TcpBackendTlsSettings, TcpListenerTlsSettings,
     },
@@ -18,8 +17,7 @@ pub const TLS_CERTIFICATE_FIELD: &str = "tls.crt";
 pub const TLS_KEY_FIELD: &str = "tls.key";
 
 /// TLS termination for a listener (TLS 1.2 and 1.3).
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "[has(self.certificateSecret), has(self.selfSigned), has(self.identity)].exists_one(set, set)",
     "message": "exactly one of certificateSecret, selfSigned and identity is required",
@@ -32,7 +30,6 @@ pub const TLS_KEY_FIELD: &str = "tls.key";
 pub struct ListenerTlsSpec {
     /// Secret of type `kubernetes.io/tls`, such as one from cert-manager. Renewed certificates are loaded
     /// without a restart.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_secret: Option<SecretReference>,
 
     #[serde(flatten)]
@@ -46,8 +43,7 @@ pub type TcpListenerTlsSpec = TcpListenerTlsSettings<ListenerTlsSpec>;
 pub type TcpBackendTlsSpec = TcpBackendTlsSettings<SiteTlsSpec>;
 
 /// The CAs used to verify client certificates.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct ClientCaSecret {
     /// Secret with the CA certificates used to verify clients.
     pub secret: SecretKeyReference,
@@ -55,8 +51,7 @@ pub struct ClientCaSecret {
 
 /// TLS settings for connections that the sidecar opens, to a backend or to a service such as a token issuer:
 /// trusted CAs, client certificate and protocol versions.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!self.insecureSkipVerify || !has(self.caSecret)",
     "message": "caSecret cannot be used with insecureSkipVerify, which disables verification: remove one of them",
@@ -74,15 +69,12 @@ pub struct ClientCaSecret {
 pub struct SiteTlsSpec {
     /// Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
     /// only in a site's `tls` and a TCP listener's backendTls.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<ServerAccountsSpec>,
 
     /// Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_secret: Option<SecretKeyReference>,
 
     /// Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub client_certificate_secret: Option<SecretReference>,
 
     #[serde(flatten)]
@@ -90,14 +82,12 @@ pub struct SiteTlsSpec {
 }
 
 /// The ServiceAccounts that backends may run as.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(rename = "BackendIdentity")]
 pub struct ServerAccountsSpec {
     /// ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
     /// in the Services' namespaces. Required for `addresses` and `dns` backends.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = MAX_ACCOUNTS), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = MAX_ACCOUNTS), transform = schema::atomic_list)]
     pub accounts: Option<Vec<AccountPattern>>,
 }
 

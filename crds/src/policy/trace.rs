@@ -1,8 +1,5 @@
 //! Tracing settings of a policy. Collector headers come from a Secret in the policy's namespace.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{SiteTlsSpec, secret::secret_key};
 use crate::settings::{TraceExportSettings, TracingSettings};
 
@@ -10,10 +7,10 @@ use crate::settings::{TraceExportSettings, TracingSettings};
 pub type TracingSpec = TracingSettings<TraceExportSettings<TraceHeaders, SiteTlsSpec>>;
 
 /// Headers to send to the trace collector.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct TraceHeaders {
     /// Secret with headers for the collector, such as an API key, one `Name: value` per line.
-    #[serde(rename = "headersSecret", default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "headersSecret")]
     pub secret: Option<HeadersSecret>,
 }
 

@@ -2,9 +2,6 @@
 
 use std::num::NonZeroU32;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::is_default;
 use crate::{schema, units::StatusRange};
 
@@ -15,9 +12,7 @@ pub(crate) const MAX_REDACTED_PARAMS: u32 = 16;
 pub(crate) const MAX_LOGGED_STATUSES: u32 = 16;
 
 /// Logs one line to standard output per request, per health check, or both.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct AccessLog {
     /// Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
     /// have the same fields.
@@ -30,8 +25,7 @@ pub struct AccessLog {
 
     /// Logs only requests whose status matches one of these codes or ranges, such as `500-599`. This excludes
     /// requests without a response. Defaults to all requests.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_LOGGED_STATUSES), extend("x-kubernetes-list-type" = "atomic", "x-kubernetes-validations" = [schema::ascending_status_ranges_rule()]))]
+    #[schemars(length(max = MAX_LOGGED_STATUSES), transform = schema::atomic_list, extend("x-kubernetes-validations" = [schema::ascending_status_ranges_rule()]))]
     pub statuses: Vec<StatusRange>,
 
     /// Logs only failures: a status of 400 or above, a missing or truncated response, or a failed check. If
@@ -47,15 +41,12 @@ pub struct AccessLog {
 
     /// Additional query parameters to redact, matched case-insensitively. Signatures, credentials, tokens,
     /// session IDs, tickets, keys and passwords are always redacted.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_REDACTED_PARAMS), inner(length(min = 1, max = 64)), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_REDACTED_PARAMS), inner(length(min = 1, max = 64)), transform = schema::atomic_list)]
     pub redact: Vec<String>,
 }
 
 /// Logs one line to standard output when a TCP connection or UDP session ends. Payloads are never logged.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct ConnectionLog {
     /// Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
     /// have the same fields.
@@ -73,8 +64,7 @@ pub struct ConnectionLog {
 }
 
 /// The format of access log lines.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum AccessLogFormat {
     #[default]
     Json,
@@ -82,8 +72,7 @@ pub enum AccessLogFormat {
 }
 
 /// Which events the access log records.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum AccessLogScope {
     #[default]
     Requests,

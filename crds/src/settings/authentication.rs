@@ -1,10 +1,10 @@
 //! Client authentication and authorization for a listener.
 
-use schemars::{JsonSchema, Schema};
-use serde::{Deserialize, Serialize};
+use schemars::Schema;
 use serde_json::json;
 
 use super::{ClaimRule, ExternalAuthSettings, HEADER_PATTERN, HttpMethod, MAX_CLAIMS, PathMatch, is_default};
+use crate::schema;
 
 pub(crate) const MAX_ALLOW_RULES: u32 = 16;
 pub(crate) const MAX_ALLOWED_NAMES: u32 = 64;
@@ -12,9 +12,7 @@ pub(crate) const MAX_PUBLIC_REQUESTS: u32 = 32;
 
 /// Accepts clients that authenticate with any of these methods. Unauthenticated clients get 401, and
 /// unauthorized clients get 403.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.apiKeys) || has(self.jwt) || has(self.basic) || has(self.oidc) || has(self.external) || self.clientCertificates",
     "message": "at least one of apiKeys, jwt, basic, oidc, external and clientCertificates is required",
@@ -38,23 +36,18 @@ pub(crate) const MAX_PUBLIC_REQUESTS: u32 = 32;
 })]))]
 pub struct AuthenticationSettings<K, P, J, O, E> {
     /// Authenticates clients by an API key in a header.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub api_keys: Option<ApiKeysSettings<K>>,
 
     /// Authenticates clients by a JSON Web Token (JWT).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub jwt: Option<J>,
 
     /// Authenticates clients by HTTP Basic authentication.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub basic: Option<P>,
 
     /// Authenticates users by OpenID Connect browser login.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc: Option<O>,
 
     /// Sends requests that no other method authenticated to an external service.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<E>,
 
     /// Authenticates clients by a certificate verified against the listener's `tls.clientCa`, or by their
@@ -64,20 +57,17 @@ pub struct AuthenticationSettings<K, P, J, O, E> {
     /// Authorization rules. To be allowed, an authenticated client must match at least one rule. Defaults to
     /// all authenticated clients. Required with an issuer where anyone can register, such as Google or GitHub
     /// Actions; `[{names: ["*"]}]` allows all of its accounts.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_ALLOW_RULES), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_ALLOW_RULES), transform = schema::atomic_list)]
     pub allow: Vec<AllowRule>,
 
     /// Requests that match any entry skip authentication. A request with an ambiguous path, such as one
     /// containing `//` or `%2F`, never matches.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_PUBLIC_REQUESTS), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_PUBLIC_REQUESTS), transform = schema::atomic_list)]
     pub public: Vec<PublicRequest>,
 }
 
 /// Matches requests by path and method.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.method) || (has(self.path) && has(self.path.value) && self.path.value != '/') || (has(self.path) && has(self.path.type) && self.path.type == 'Exact')",
     "message": "a method or a path other than / is required, or every request would be public",
@@ -90,26 +80,24 @@ pub struct PublicRequest {
     pub path: PathMatch,
 
     /// Method to match, in uppercase. Defaults to any method.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<HttpMethod>,
 }
 
 /// Authenticates clients by an API key in a request header.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct ApiKeysSettings<S> {
     #[serde(flatten)]
     pub source: S,
 
     /// Header that carries the API key. In the Authorization header, a `Bearer` prefix is allowed.
-    #[serde(default = "default_api_key_header")]
+    #[serde_inline_default("X-Api-Key".to_owned())]
     #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
     pub header: String,
 }
 
 /// Allows clients that match one of the names and all of the claims.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "(has(self.names) && size(self.names) > 0) || (has(self.claims) && size(self.claims) > 0)",
     "message": "names or claims are required",
@@ -119,17 +107,15 @@ pub struct AllowRule {
     /// Client names to allow: API key or Basic user names, token subjects (`sub`), or certificate common
     /// names, DNS names, URIs and email addresses. A leading or trailing `*` is a wildcard, as in
     /// `spiffe://example.org/ns/analytics/*`. Defaults to any name.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_ALLOWED_NAMES),
         inner(length(min = 1, max = 253)),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
     pub names: Vec<String>,
 
     /// Claims that must all match. Clients without a token never match.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_CLAIMS), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_CLAIMS), transform = schema::atomic_list)]
     pub claims: Vec<ClaimRule>,
 }
 
@@ -159,9 +145,4 @@ pub(super) fn limit_path_length(path: &mut Schema) {
     if let Some(value) = path.pointer_mut("/properties/value") {
         value["maxLength"] = 128.into();
     }
-}
-
-/// Returns the default name of the header that carries the API key.
-fn default_api_key_header() -> String {
-    "X-Api-Key".to_owned()
 }

@@ -1,12 +1,13 @@
 //! Settings for AWS and compatible services: request signing for sites, and temporary credentials for the
 //! application.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{HOST_PATTERN, is_default};
-use crate::units::{Duration, HttpUrl};
+use super::HOST_PATTERN;
+use crate::{
+    schema,
+    units::{Duration, HttpUrl},
+};
 
 /// Matches AWS region and service names.
 pub const AWS_NAME_PATTERN: &str = "^[a-z0-9]+(-+[a-z0-9]+)*$";
@@ -15,8 +16,7 @@ pub const ROLE_ARN_PATTERN: &str = "^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:[0-9]*:
 // `K` is the source of the credentials.
 /// Signs requests to a site's backends with AWS Signature Version 4, so that the application needs no
 /// credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct AwsSigv4Settings<K> {
     /// Signing region, such as `eu-central-1`. MinIO uses us-east-1 unless configured otherwise.
     #[schemars(length(min = 1, max = 64), regex(pattern = AWS_NAME_PATTERN))]
@@ -32,26 +32,22 @@ pub struct AwsSigv4Settings<K> {
 
     /// Leaves S3 request bodies unsigned on plaintext connections too; over TLS they are never signed. If
     /// false, a plaintext body is buffered for signing and limited to 4 MiB.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub unsigned_payload: bool,
 
     /// Host names that S3 clients use as their endpoint. A request for `BUCKET.NAME` keeps its bucket when
     /// `Host` is replaced. Unknown names that may include a bucket get 400.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = 16),
         inner(length(min = 1, max = 259), regex(pattern = HOST_PATTERN)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub client_endpoints: Vec<String>,
 
     /// Makes the site the pod's own S3 endpoint. A request is signed only if its own signature verifies against
     /// credentials that the sidecar holds. Buckets in other AWS regions are found.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub as_pod: bool,
 
     /// With `asPod`, signs the requests of any session as the pod, without verifying them. IRSA needs this.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub any_session_acts_as_pod: bool,
 }
 
@@ -90,9 +86,9 @@ impl<K> AwsSigv4Settings<K> {
 }
 
 /// The role that the application assumes, and the STS endpoint that issues its credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[apply(api_object)]
+#[derive(educe::Educe)]
 #[educe(Default)]
-#[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "duration(self.duration) >= duration('15m') && duration(self.duration) <= duration('12h')",
     "message": "duration must be from 15m to 12h",
@@ -101,24 +97,20 @@ impl<K> AwsSigv4Settings<K> {
 pub struct AwsCredentialsSettings {
     /// Role to assume, such as `arn:aws:iam::123456789012:role/orders`. Required by AWS, and by MinIO only if
     /// it uses a role policy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 20, max = 2048), regex(pattern = ROLE_ARN_PATTERN))]
     pub role_arn: Option<String>,
 
     /// Region of the application, such as `eu-central-1`, which selects the STS endpoint. In a pod,
     /// containers that set no region receive it as `AWS_REGION` and `AWS_DEFAULT_REGION`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64), regex(pattern = AWS_NAME_PATTERN))]
     pub region: Option<String>,
 
     /// URL of the STS that exchanges the pod's token for credentials, such as a VPC endpoint or MinIO.
     /// Defaults to the endpoint for `region` in the role's partition.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sts: Option<HttpUrl>,
 
     /// JSON session policy that further restricts the role. The application gets only the permissions that
     /// both allow.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 2048))]
     pub session_policy: Option<String>,
 

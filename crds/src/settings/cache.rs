@@ -1,8 +1,5 @@
 //! S3 cache settings of an HTTP listener.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{AWS_NAME_PATTERN, is_default};
 use crate::units::{BucketName, ByteSize, Duration, HttpUrl, PathGlob, PathPrefix};
 
@@ -16,33 +13,26 @@ pub const MAX_REVALIDATE_AFTER: Duration = Duration::from_secs(3600);
 pub const MAX_IMMUTABLE_REVALIDATE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// Which responses are cached, and where.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct CacheSettings {
     /// The cache on local disk, whose files are not encrypted. It is always enabled unless `bucket` is set.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub local: Option<LocalCache>,
 
     /// Time for which a client that a backend has allowed to read an object gets hits without another request
     /// to a backend. Signatures are not verified during this time, so the listener must be on a loopback
     /// address or a Unix socket, or all sites must have `awsSigv4`. At most 1h, or 24h with `immutable`. If it is
     /// unset, a group's reader that signs as its pod uses the members' time. Defaults to `0s`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub revalidate_after: Option<Duration>,
 
     /// Limits `revalidateAfter` to the paths of objects that never change, such as `*.parquet` or `/models/*`. `*`
     /// also matches slashes. Required for `revalidateAfter` in a group.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = 64))]
     pub immutable: Vec<PathGlob>,
 
     /// URL of an S3-compatible store for a cache that pods share, such as `http://minio-cache.storage:9000`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<HttpUrl>,
 
     /// Name of an existing bucket in the store. Required with `endpoint`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BucketName>,
 
     /// Signing region for requests to the store.
@@ -65,7 +55,6 @@ pub struct CacheSettings {
 
     /// Maximum total size of responses in the bucket; for the disk, use `local.capacity`. The least recently
     /// read responses are evicted first. Defaults to `100Gi`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<ByteSize>,
 
     /// Memory for responses being written to the disk, and again for those being written to the bucket. A
@@ -81,7 +70,6 @@ pub struct CacheSettings {
     /// or Expires) under these prefixes are served without revalidation. Stale responses are served while no
     /// backend is responding. A prefix without a host applies only to requests for an IP address or
     /// localhost.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_PUBLIC_PREFIXES))]
     pub public_prefixes: Vec<PathPrefix>,
 
@@ -90,6 +78,12 @@ pub struct CacheSettings {
     /// read the object. Defaults to `Bypass`.
     #[serde(skip_serializing_if = "is_default")]
     pub kms_objects: KmsObjectPolicy,
+
+    /// Whether each zone of a group has its own copy. Separate reads only from members in the pod's zone, and from
+    /// a backend if there is none. Pooled reads from all members, so their capacities add up. Defaults to
+    /// `Separate` for AWS S3, else `Pooled`.
+    #[schemars(with = "CacheZones")]
+    pub zones: Option<CacheZones>,
 }
 
 impl CacheSettings {
@@ -125,9 +119,7 @@ impl CacheSettings {
 }
 
 /// The disk tier of a cache.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct LocalCache {
     /// Maximum disk space, at least 1Mi. Responses larger than half of it are not stored. 0 disables the disk
     /// tier.
@@ -136,7 +128,6 @@ pub struct LocalCache {
 
     /// Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and an
     /// emptyDir is used if unset. In a file, unset selects `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub directory: Option<String>,
 }
@@ -144,15 +135,14 @@ pub struct LocalCache {
 // `K` is the source of the credentials.
 /// Lets the sidecar fetch only the missing parts of a range that the client has signed. A backend first
 /// authorizes the client's own request.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct CacheFill<K> {
     /// The key that signs those requests. It needs only permission to read objects.
     pub aws_sigv4: FillKeySettings<K>,
 }
 
 /// The region and credentials of a fill key.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct FillKeySettings<K> {
     /// Signing region of the backends.
     #[schemars(length(min = 1, max = 64), regex(pattern = AWS_NAME_PATTERN))]
@@ -163,8 +153,7 @@ pub struct FillKeySettings<K> {
 }
 
 /// The S3 bucket addressing style.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum AddressingStyle {
     #[default]
     Path,
@@ -172,12 +161,18 @@ pub enum AddressingStyle {
 }
 
 /// Whether KMS-encrypted objects are cached.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum KmsObjectPolicy {
     #[default]
     Bypass,
     Allow,
+}
+
+/// Whether each zone of a cache group has its own copy.
+#[apply(api_enum)]
+pub enum CacheZones {
+    Separate,
+    Pooled,
 }
 
 pub(super) fn default_region() -> String {

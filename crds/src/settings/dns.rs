@@ -1,15 +1,13 @@
 //! Backends discovered through DNS.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::is_default;
 use crate::units::{DnsName, Duration};
 
 /// A DNS name and the port to use with its addresses.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.port) != (has(self.record) && self.record == 'Srv')",
     "message": "port is required for address records, and must be left out with record: Srv",
@@ -36,13 +34,11 @@ pub struct DnsBackend {
     pub group_by: DnsGrouping,
     /// Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
     /// to `5m`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh: Option<Duration>,
 }
 
 /// The DNS record type to query.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum DnsRecordType {
     #[default]
     Addresses,
@@ -50,8 +46,7 @@ pub enum DnsRecordType {
 }
 
 /// How resolved addresses are grouped into backends.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum DnsGrouping {
     #[default]
     Address,

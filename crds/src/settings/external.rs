@@ -1,7 +1,5 @@
 //! External authorization of requests.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::HEADER_PATTERN;
@@ -18,8 +16,7 @@ pub const MAX_EXTERNAL_AUTH_TIMEOUT: Duration = Duration::from_secs(60);
 /// An external authorization service, like nginx's `auth_request`. It receives a GET with the request's
 /// headers plus X-Forwarded-Method, -Proto, -Host, -Uri and -For. A 2xx status allows the request. Any other
 /// response below 500 is returned to the client.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.tls) || self.url.startsWith('https://')",
     "message": "tls needs an https URL",
@@ -35,20 +32,18 @@ pub struct ExternalAuthSettings<T> {
 
     /// TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
     /// image).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<T>,
 
     /// Timeout for the service's response, at most 1m. Requests get 503 if it expires.
-    #[serde(default = "default_timeout")]
+    #[serde_inline_default(Duration::from_secs(5))]
     pub timeout: Duration,
 
     /// Response headers to copy from the service to the backend request. Client headers with these names are
     /// always removed. The first header identifies the client for rate limits and traffic splits.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_RESPONSE_HEADERS),
         inner(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN)),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
     pub response_headers: Vec<String>,
 }
@@ -63,8 +58,4 @@ impl<T> ExternalAuthSettings<T> {
             response_headers: self.response_headers.clone(),
         }
     }
-}
-
-fn default_timeout() -> Duration {
-    Duration::from_secs(5)
 }

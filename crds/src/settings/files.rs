@@ -1,11 +1,12 @@
 //! Settings for managed configuration files: paths, permissions, validation and reload notification.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::is_default;
-use crate::units::{ByteSize, Duration, FileMode, FilePath};
+use crate::{
+    schema,
+    units::{ByteSize, Duration, FileMode, FilePath},
+};
 
 pub const MAX_FILES: u32 = 64;
 
@@ -22,21 +23,20 @@ pub const TEMPLATE_VARIABLE_PATTERN: &str = "^[A-Za-z_][A-Za-z0-9_]*$";
 const DEFAULT_RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Settings that apply to all managed files of a pod.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct FilesSettings {
     /// How long startup waits for missing files; `0s` disables waiting. After that, the application starts
     /// without them and the sidecar reports them as missing.
-    #[serde(default = "default_start_timeout")]
+    // The default is long enough for the key-value store to sync, and for a ConfigMap that was applied together
+    // with the pod to appear.
+    #[serde_inline_default(Duration::from_secs(30))]
     pub start_timeout: Duration,
 }
 
 /// The path, permissions and validation of a managed file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct FileItemSettings<R> {
     /// Key in the key-value store that holds the content. Any sidecar that shares the store can write it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = MAX_FILE_KEY_LEN))]
     pub key: Option<String>,
 
@@ -48,47 +48,44 @@ pub struct FileItemSettings<R> {
     /// File permissions, as a quoted string. Defaults to `"0644"`. Unless it is set, a file is never more
     /// readable than the files that it is made from. In a pod, a mode that is not world-readable, such as
     /// `"0640"`, requires a `securityContext.fsGroup` that the application belongs to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<FileMode>,
 
     /// Format to validate the content against. Invalid content is rejected. Defaults to no validation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<FileFormat>,
 
     /// Maximum content size. Larger content is rejected.
-    #[serde(default = "default_max_file_size")]
+    // The default is the maximum size of a ConfigMap and of a value in the key-value store.
+    #[serde_inline_default(ByteSize::mebibytes(1))]
     pub max_size: ByteSize,
 
     /// How to notify the application when the file changes: by HTTP request or signal. If unset, the
     /// application must detect changes itself.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde_with(skip_apply)]
     pub reload: Option<ReloadSettings<R>>,
 }
 
 /// A template that combines values from several sources.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq)]
 pub struct FileTemplate<S> {
     /// Jinja template. `{{ name }}` inserts a value, and `{{ (name | from_json).field }}` one of its fields.
     #[schemars(length(min = 1, max = MAX_TEMPLATE_LEN))]
     pub text: String,
 
     /// Template variables. The file is not updated while a variable without a `default` is missing.
-    #[schemars(
-        length(min = 1, max = MAX_TEMPLATE_VALUES),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(min = 1, max = MAX_TEMPLATE_VALUES), transform = schema::map_list("name"))]
+    #[serde_with(skip_apply)]
     pub values: Vec<TemplateValue<S>>,
 
     /// Delays an update until no value has changed for this long, so that related changes take effect
     /// together. If values keep changing, the delay ends after four times this period. Disabled by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quiet_period: Option<Duration>,
 }
 
 /// A template variable. Exactly one source must be set.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "[has(self.key), has(self.prefix), has(self.configMap), has(self.secret)].exists_one(set, set)",
     "message": "a value needs exactly one of key, prefix, configMap and secret",
@@ -104,12 +101,10 @@ pub struct TemplateValue<S> {
     pub name: String,
 
     /// Key in the key-value store that holds the value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = MAX_FILE_KEY_LEN))]
     pub key: Option<String>,
 
     /// Key prefix in the key-value store. The variable is a sorted map from the rest of each key to its value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = MAX_FILE_KEY_LEN))]
     pub prefix: Option<String>,
 
@@ -117,14 +112,13 @@ pub struct TemplateValue<S> {
     pub source: S,
 
     /// Value to use while the source does not exist.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = MAX_TEMPLATE_LEN))]
     pub default: Option<String>,
 }
 
 /// Notifies the application of a changed file. Configure either an HTTP request, or `signal` and `process`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.port) != has(self.signal) && has(self.port) == has(self.path) && has(self.signal) == has(self.process)",
     "message": "either port and path, or signal and process are required",
@@ -141,41 +135,28 @@ pub struct ReloadSettings<R> {
 
     /// Timeout for the request, at least 1s. Defaults to `30s`. A timed-out request is not retried, since the
     /// application may still be loading.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Duration>,
 
     /// Signal to send. The process must run as the sidecar's user, which is 65532 in the sidecar image. A pod
     /// also requires `shareProcessNamespace: true`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<ReloadSignal>,
 
     /// Name of the process to signal, such as `nginx`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 255))]
     pub process: Option<String>,
 }
 
 /// The format that file content is validated against.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[apply(crate::named_enum!)]
+#[derive(Hash, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 #[schemars(inline)]
 pub enum FileFormat {
-    Json,
-    Yaml,
-    Toml,
+    Json = "JSON",
+    Yaml = "YAML",
+    Toml = "TOML",
 }
 
-impl FileFormat {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Json => "JSON",
-            Self::Yaml => "YAML",
-            Self::Toml => "TOML",
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum ReloadMethod {
     #[default]
@@ -185,8 +166,7 @@ pub enum ReloadMethod {
 }
 
 /// A signal that tells a process to reload its configuration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum ReloadSignal {
     Hup,
@@ -218,15 +198,4 @@ impl<R> ReloadSettings<R> {
     pub fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(DEFAULT_RELOAD_TIMEOUT).max(Duration::from_secs(1))
     }
-}
-
-/// Returns 30s. That is long enough for the key-value store to sync, and for a ConfigMap that was applied
-/// together with the pod to appear.
-fn default_start_timeout() -> Duration {
-    Duration::from_secs(30)
-}
-
-/// Returns 1 MiB, which is the maximum size of a ConfigMap and of a value in the key-value store.
-fn default_max_file_size() -> ByteSize {
-    ByteSize::mebibytes(1)
 }

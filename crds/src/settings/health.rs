@@ -1,16 +1,12 @@
 //! Active health checks.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{CheckSchedule, HOST_PATTERN, is_default};
 use crate::{schema, units::StatusRange};
 
 /// Active health check for each backend. The first check runs immediately and sets the initial state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [schema::nonzero_interval_and_timeout_rule(), json!({
     "rule": "has(self.path) ? !has(self.grpc) : !has(self.lastSitePath) && (has(self.grpc) || !has(self.host))",
     "message": "lastSitePath and host need path, because they apply to HTTP checks; grpc allows host but not path",
@@ -25,22 +21,18 @@ pub struct HealthCheck {
 
     /// Path for an HTTP GET, which must return one of `expectedStatuses`. If unset, the check only opens a
     /// TCP connection.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024), regex(pattern = "^/[!-~]*$"))]
     pub path: Option<String>,
 
     /// Overrides `path` for the last site in failover order, for example to apply a less strict check there.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024), regex(pattern = "^/[!-~]*$"))]
     pub last_site_path: Option<String>,
 
     /// Checks the gRPC health service (`grpc.health.v1`) instead of `path`. The backend must report
     /// `SERVING`. Always uses HTTP/2.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc: Option<GrpcCheck>,
 
     /// Host header of the check, for servers with virtual hosts. Defaults to the backend's address.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 259), regex(pattern = HOST_PATTERN))]
     pub host: Option<String>,
 
@@ -59,8 +51,9 @@ pub struct HealthCheck {
     pub initial: InitialHealth,
 
     /// Status codes that count as healthy, each a code or a range such as `200-299`.
-    #[schemars(length(min = 1, max = 16), extend("x-kubernetes-list-type" = "atomic", "x-kubernetes-validations" = [schema::ascending_status_ranges_rule()]))]
+    #[schemars(length(min = 1, max = 16), transform = schema::atomic_list, extend("x-kubernetes-validations" = [schema::ascending_status_ranges_rule()]))]
     #[educe(Default = vec![StatusRange::single(200)])]
+    #[serde_with(skip_apply)]
     pub expected_statuses: Vec<StatusRange>,
 
     #[serde(flatten)]
@@ -83,10 +76,10 @@ pub struct HealthCheck {
 
 /// A health check that calls the gRPC health service (`grpc.health.v1`) over HTTP/2. The backend must report
 /// `SERVING`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Default)]
 pub struct GrpcCheck {
     /// Service to check, such as `shop.Orders`. Defaults to the whole server.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub service: Option<String>,
 }
@@ -96,8 +89,7 @@ fn is_true(value: &bool) -> bool {
 }
 
 /// Whether a backend is considered healthy before its first check.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum InitialHealth {
     #[default]
     Up,

@@ -1,7 +1,6 @@
 //! Settings for hedged requests.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use crate::schema;
 
 const MAX_GRPC_METHODS: u32 = 64;
 /// `SERVICE/METHOD` or `SERVICE/*`.
@@ -9,9 +8,7 @@ pub const GRPC_METHOD_PATTERN: &str = r"^[A-Za-z_][A-Za-z0-9_.]*/(\*|[A-Za-z_][A
 
 /// Sends a late GET, HEAD or OPTIONS request without a body to a second backend too, and uses the first answer. This
 /// adds at most 5% of requests.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct Hedging {
     /// Whether requests are hedged.
     #[educe(Default = true)]
@@ -19,11 +16,10 @@ pub struct Hedging {
 
     /// gRPC methods that are safe to run twice, such as `shop.Catalog/GetItem` or `shop.Search/*`. Other calls are not
     /// hedged.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_GRPC_METHODS),
         inner(length(min = 1, max = 253), regex(pattern = GRPC_METHOD_PATTERN)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub grpc_methods: Vec<String>,
 }

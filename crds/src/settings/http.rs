@@ -1,7 +1,6 @@
 //! HTTP listeners and their sites.
 
-use schemars::{JsonSchema, Schema};
-use serde::{Deserialize, Serialize};
+use schemars::Schema;
 use serde_json::json;
 
 use super::{
@@ -25,8 +24,8 @@ pub(crate) const MAX_TRUSTED_PROXIES: u32 = 32;
 const CEL_HAS_CLIENT_IDENTITY: &str = "(has(self.authentication) && (has(self.authentication.apiKeys) || has(self.authentication.jwt) || has(self.authentication.basic) || has(self.authentication.oidc) || self.authentication.clientCertificates || (has(self.authentication.external) && has(self.authentication.external.responseHeaders) && self.authentication.external.responseHeaders.size() > 0)))";
 
 /// A local address on which the sidecar accepts HTTP requests, and the sites that serve them.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", bound = "")]
+#[apply(api_object)]
+#[serde(bound = "")]
 #[schemars(bound = "", rename = "HttpListener", transform = |schema: &mut Schema| F::require_fields(schema, &["sites"]), extend("x-kubernetes-validations" = [json!({
     "rule": "(self.balance == 'HeaderHash') == has(self.hashHeader)",
     "message": "balance: HeaderHash needs hashHeader, and hashHeader needs balance: HeaderHash",
@@ -56,12 +55,15 @@ const CEL_HAS_CLIENT_IDENTITY: &str = "(has(self.authentication) && (has(self.au
     "message": "each of a route's backendRefs must name one of the listener's sites, or a Service with its port",
     "refusedIf": "one of `backendRefs` has no `port` and names no site of the listener",
 })]))]
+#[derive(derive_ctor::ctor)]
 pub struct HttpListener<F: SettingsTypes> {
     /// Name of the listener in logs, metrics and errors.
     #[schemars(length(min = 1, max = 63), transform = F::constrain_name_schema)]
+    #[ctor(into)]
     pub name: String,
 
     #[serde(flatten)]
+    #[ctor(default)]
     pub names: F::Names,
 
     /// Address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
@@ -69,62 +71,61 @@ pub struct HttpListener<F: SettingsTypes> {
     /// `injection.volumeMounts`.
     #[serde(default = "loopback")]
     #[schemars(transform = F::constrain_listen_address_schema)]
+    #[ctor(expr(loopback()))]
     pub address: ListenAddress,
 
     /// Port to listen on. Omit it for a Unix socket, and in a policy if `service` is set. Port 15470 is
     /// reserved.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         range(min = 1, max = 65535),
         extend("x-kubernetes-validations" = [schema::no_admin_port_rule()])
     )]
+    #[ctor(expr(u16 -> Some(port)))]
     pub port: Option<u16>,
 
     /// Terminates TLS on this listener. If unset, it serves plaintext.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub tls: Option<F::ListenerTls>,
 
     #[serde(flatten)]
+    #[ctor(default)]
     pub shorthand: F::HttpShorthand,
 
     /// Sites in failover order. The first site with a healthy backend receives all traffic. Defaults to the
     /// captured Service or host.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(min = F::MIN_SITES_AND_ROUTES, max = MAX_SITES),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(min = F::MIN_SITES_AND_ROUTES, max = MAX_SITES), transform = schema::map_list("name"))]
     pub sites: Vec<Site<F>>,
 
     /// Rules that match requests, modify them and choose their sites. A request that matches no route
     /// gets 404. If empty, all requests go to the sites in failover order.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(min = F::MIN_SITES_AND_ROUTES, max = F::MAX_HTTP_ROUTES),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
+        transform = schema::map_list("name")
     )]
+    #[ctor(default)]
     pub routes: Vec<HttpRoute>,
 
     #[serde(flatten)]
+    #[ctor(default)]
     pub settings: HttpSettings,
 
     /// Traces each request using W3C Trace Context. If unset, trace headers are forwarded unchanged.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub tracing: Option<F::Tracing>,
 
     /// Authenticates and authorizes clients. If unset, all clients are allowed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub authentication: Option<F::Authentication>,
 
     /// Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. Normally, each
     /// request still goes to a backend for authorization and revalidation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub cache: Option<F::Cache>,
 }
 
 /// A group of backends that fail over together.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", bound = "")]
+#[apply(api_object)]
+#[serde(bound = "")]
 #[schemars(bound = "", rename = "Site", extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.tls) || !has(self.tls.identity) || has(self.tls.identity.accounts) || self.backends.all(b, has(b.service))",
     "message": "tls.identity.accounts is required for backends given by addresses or dns",
@@ -136,11 +137,11 @@ pub struct Site<F: SettingsTypes> {
     pub name: String,
 
     /// Sources of the site's backends. Requests are balanced across all of them.
-    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES), transform = schema::atomic_list)]
+    #[serde_with(skip_apply)]
     pub backends: Vec<F::Backend>,
 
     /// Uses TLS for requests and health checks to the backends. If unset, they use plaintext.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<F::BackendTls>,
 
     #[serde(flatten)]
@@ -148,13 +149,11 @@ pub struct Site<F: SettingsTypes> {
 
     /// Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that
     /// the application needs none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aws_sigv4: Option<AwsSigv4Settings<F::AwsKeys>>,
 }
 
 /// Load balancing, limit and logging settings of an HTTP listener.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct HttpSettings {
     /// Active health checks for the backends of all sites. Defaults to a TCP connect every 5s.
     pub health: HealthCheck,
@@ -169,13 +168,11 @@ pub struct HttpSettings {
     pub balance: BalanceAlgorithm,
 
     /// Header to hash with `balance: HeaderHash`, such as `X-Tenant`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
     pub hash_header: Option<String>,
 
     /// Time over which a new or recovered backend ramps up from 10% to its full share of requests. Disabled
     /// by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_start: Option<Duration>,
 
     /// Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
@@ -210,7 +207,6 @@ pub struct HttpSettings {
 
     /// Sends a late request to a second backend too, and uses the first answer. `{}` turns it on. Defaults to on for
     /// a listener that has a `cache` or signs for S3, and otherwise off.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hedging: Option<Hedging>,
 
     /// Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends.
@@ -234,8 +230,7 @@ pub struct HttpSettings {
     /// Networks of trusted proxies, such as an ingress controller. Their X-Forwarded-For and
     /// X-Forwarded-Proto headers determine the client address and scheme for rate limits, logs and backends.
     /// If forwardedHeaders is set, these headers are removed from untrusted requests.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_TRUSTED_PROXIES), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_TRUSTED_PROXIES), transform = schema::atomic_list)]
     pub trusted_proxies: Vec<IpNetwork>,
 
     /// PROXY protocol settings. Load balancers use this protocol to pass on the client address.
@@ -254,53 +249,29 @@ pub struct HttpSettings {
     pub sidekick: MinioCompatEndpoints,
 
     /// Logs one line per request to standard output. Disabled by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLog>,
 
     /// Maximum request body size, such as `10Mi`; 0 allows no body. A larger body gets 413. The request is
     /// rejected immediately if Content-Length exceeds the limit, and is otherwise aborted mid-stream.
     /// Defaults to unlimited.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_body_size: Option<ByteSize>,
 
     /// Request rate limits. A request that exceeds any of them gets 429.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(max = MAX_RATE_LIMITS),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(max = MAX_RATE_LIMITS), transform = schema::map_list("name"))]
     pub rate_limits: Vec<RateLimit>,
 }
 
 /// PROXY protocol settings of an HTTP listener, which can accept the header but not send it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Copy, Default)]
 pub struct HttpProxyProtocol {
     /// Requires a PROXY protocol v1 or v2 header and closes connections without one. The client address in
     /// the header is trusted if the sender is in trustedProxies. If trustedProxies is unset, any client can
     /// claim any address.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub accept: bool,
 }
 
 impl<F: SettingsTypes> HttpListener<F> {
-    /// Creates a plaintext loopback listener with default settings.
-    pub fn new(name: impl Into<String>, port: u16, sites: Vec<Site<F>>) -> Self {
-        Self {
-            name: name.into(),
-            names: F::Names::default(),
-            address: loopback(),
-            port: Some(port),
-            tls: None,
-            shorthand: F::HttpShorthand::default(),
-            sites,
-            routes: Vec::new(),
-            settings: HttpSettings::default(),
-            tracing: None,
-            authentication: None,
-            cache: None,
-        }
-    }
-
     pub fn socket_address(&self) -> Address {
         self.address.with_port(self.port.unwrap_or_default())
     }
@@ -329,8 +300,7 @@ impl<F: SettingsTypes> Site<F> {
 }
 
 /// How requests are sent to a site's backends.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct SiteSettings {
     /// Protocol used with the backends. Http1 is HTTP/1.1. Http2 is HTTP/2, with prior knowledge over
     /// plaintext; over TLS, backends must negotiate h2 through ALPN. Auto uses the backend's preference over
@@ -339,12 +309,10 @@ pub struct SiteSettings {
     /// or `grpc`, the default is Http2 over plaintext and Auto over TLS. With Http1 or Auto, gRPC calls still
     /// try HTTP/2 and fall back to HTTP/1.1. WebSocket upgrades always use HTTP/1.1. Listeners always accept
     /// both protocols from clients.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub protocol: Option<BackendProtocol>,
 
     /// Overrides the `Host` header in requests and health checks. If a request's signature covers `Host`, as
     /// in S3, the original value is kept.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 259), regex(pattern = HOST_PATTERN))]
     pub host: Option<String>,
 
@@ -354,8 +322,7 @@ pub struct SiteSettings {
 }
 
 /// The HTTP version used with a site's backends.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum BackendProtocol {
     #[default]
     Http1,

@@ -2,8 +2,6 @@
 
 use std::{ops::RangeInclusive, time};
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::units::{ByteSize, Duration};
@@ -22,8 +20,7 @@ const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Settings of a listener's HTTP/2 connections, from clients and to backends. Changes apply to new
 /// connections.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [window_size_range_rule("streamWindow"), window_size_range_rule("connectionWindow"), json!({
     "rule": "!has(self.pingInterval) || duration(self.pingInterval) >= duration('1s')",
     "message": "pingInterval must be at least 1s",
@@ -35,33 +32,27 @@ const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
 })]))]
 pub struct Http2Settings {
     /// Maximum concurrent streams per client connection. Defaults to `4096`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = MAX_CONCURRENT_STREAMS_LIMIT))]
     pub max_concurrent_streams: Option<u32>,
 
     /// Maximum concurrent streams per backend connection before another is opened. A lower limit announced by
     /// the backend takes precedence. Defaults to `100`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = MAX_CONCURRENT_STREAMS_LIMIT))]
     pub backend_max_concurrent_streams: Option<u32>,
 
     /// Max stream receive window on client and backend connections, from 64Ki to 1Gi. A window starts with at
     /// most 128Ki, and grows within the memory budget as its data is read. Defaults to `4Mi`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub stream_window: Option<ByteSize>,
 
     /// Receive window of a client or backend connection, from 64Ki to 1Gi. Defaults to `8Mi`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub connection_window: Option<ByteSize>,
 
     /// Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this
     /// long; at least 1s. gRPC servers reject intervals below 5m unless they are configured to allow them.
     /// Disabled by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ping_interval: Option<Duration>,
 
     /// Closes the connection if a keepalive PING is not answered within this time. Defaults to `20s`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ping_timeout: Option<Duration>,
 }
 

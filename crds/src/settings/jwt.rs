@@ -1,7 +1,5 @@
 //! JWT authentication settings.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::HEADER_PATTERN;
@@ -23,8 +21,7 @@ pub const MIN_JWKS_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 pub const MAX_JWKS_REFRESH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Validates JSON Web Tokens from one issuer. Tokens without an expiry (`exp`) are rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "duration(self.leeway) <= duration('10m')",
     "message": "leeway must be at most 10m",
@@ -36,11 +33,10 @@ pub struct JwtSettings<K> {
     pub issuer: String,
 
     /// Accepted values of the token's `aud` claim. If unset, only tokens without an audience are valid.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_AUDIENCES),
         inner(length(min = 1, max = 512)),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
     pub audiences: Vec<String>,
 
@@ -48,34 +44,33 @@ pub struct JwtSettings<K> {
     pub jwks: K,
 
     /// Accepted signature algorithms. Defaults to all supported algorithms.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 9), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = 9), transform = schema::atomic_list)]
     pub algorithms: Vec<JwtAlgorithm>,
 
     /// Allowed clock skew between the issuer and the sidecar. At most 10m.
-    #[serde(default = "default_leeway")]
+    #[serde_inline_default(Duration::from_secs(30))]
     pub leeway: Duration,
 
     /// Header that carries the token. The `Bearer` prefix is required in the Authorization header and
     /// optional in other headers.
-    #[serde(default = "default_token_header")]
+    #[serde_inline_default("Authorization".to_owned())]
     #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
     pub header: String,
 
     /// Whether to forward the token to the backend.
-    #[serde(default = "default_forward")]
+    #[serde_inline_default(true)]
+    #[serde_with(skip_apply)]
     pub forward: bool,
 
     /// Claims to forward to the backend as headers. Client headers with these names are always removed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_CLAIM_HEADERS), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_CLAIM_HEADERS), transform = schema::atomic_list)]
     pub claim_headers: Vec<ClaimHeader>,
 }
 
 /// A JSON Web Key Set (RFC 7517). Set either `url` or a local source: `secret` in a policy, `file` in a
 /// configuration file.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.secret) != has(self.url)",
     "message": "exactly one of secret and url is required",
@@ -96,22 +91,21 @@ pub struct JwksSettings<S, T> {
     /// URL of the key set. It is fetched at startup, every `refresh`, and at most every 10s when a token has
     /// an unknown key ID. Requests with a token get 503 until the first fetch succeeds. If later fetches
     /// fail, the last valid set is kept indefinitely.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<HttpUrl>,
 
     /// TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
     /// image).
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde_with(skip_apply)]
     pub tls: Option<T>,
 
     /// Interval between fetches of `url`, from 10s to 24h.
-    #[serde(default = "default_refresh")]
+    #[serde_inline_default(DEFAULT_JWKS_REFRESH_INTERVAL)]
     pub refresh: Duration,
 }
 
 /// The supported asymmetric signature algorithms.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 pub enum JwtAlgorithm {
     RS256,
     RS384,
@@ -127,8 +121,7 @@ pub enum JwtAlgorithm {
 }
 
 /// A claim and the header that forwards it to the backend.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct ClaimHeader {
     /// Claim name, such as `sub`. `a.b` selects a nested claim unless a claim has that exact name. Strings,
     /// numbers, booleans and lists of them (comma-separated) are forwarded. If the claim is missing, no
@@ -142,8 +135,7 @@ pub struct ClaimHeader {
 }
 
 /// A claim that the token must have.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct ClaimRule {
     /// Claim name, such as `groups`. `a.b` selects a nested claim unless a claim has that exact name.
     #[schemars(length(min = 1, max = 256))]
@@ -154,8 +146,9 @@ pub struct ClaimRule {
     #[schemars(
         length(min = 1, max = MAX_VALUES_PER_CLAIM_RULE),
         inner(length(min = 1, max = 512)),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
+    #[serde_with(skip_apply)]
     pub values: Vec<String>,
 }
 
@@ -173,20 +166,4 @@ impl<K> JwtSettings<K> {
             claim_headers: self.claim_headers.clone(),
         }
     }
-}
-
-fn default_leeway() -> Duration {
-    Duration::from_secs(30)
-}
-
-fn default_refresh() -> Duration {
-    DEFAULT_JWKS_REFRESH_INTERVAL
-}
-
-fn default_token_header() -> String {
-    "Authorization".to_owned()
-}
-
-fn default_forward() -> bool {
-    true
 }

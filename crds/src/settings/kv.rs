@@ -1,11 +1,10 @@
 //! Key-value store settings: port, size, snapshots and the Redis protocol.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
     names::KV_PEERS_PORT,
+    schema,
     units::{BucketName, ByteSize, Duration, HttpUrl},
 };
 
@@ -17,9 +16,7 @@ pub const MIN_KV_SIZE: u64 = 4 << 20;
 pub const MAX_KV_SIZE: u64 = 64 << 30;
 
 /// An in-memory key-value store in each sidecar, with an HTTP API for the application.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!(self.port in [15470, 15471])",
     "message": "port must not be 15470 or 15471, which the sidecar uses itself: choose another",
@@ -42,22 +39,18 @@ pub struct KvSettings<D> {
     /// Size of the store, of which keys and values can use 80%. Writes beyond that get 507; the rest is
     /// reserved for concurrent writes on peers. In a policy, the sidecar's memory limit must be at least 32Mi
     /// higher than this size; if you set no limit, the operator allows 64Mi of headroom.
-    #[educe(Default = default_kv_size())]
+    #[educe(Default = ByteSize::mebibytes(64))]
     pub max_size: ByteSize,
 
     /// Writes snapshots, so that data survives even if all sidecars stop.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<KvSnapshotSettings<D>>,
 
     /// Also serves the store to Redis clients, on loopback.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub redis: Option<KvRedisSettings>,
 }
 
 /// The store's port for Redis clients.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct KvRedisSettings {
     /// Port for Redis clients.
     #[schemars(range(min = 1, max = 65535))]
@@ -70,14 +63,12 @@ pub struct KvRedisSettings {
 
     /// Databases, from 0 to 15, whose oldest keys are evicted when the store is full. In database 0, only keys
     /// with a TTL are evicted.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 16), inner(range(max = 15)), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = 16), inner(range(max = 15)), transform = schema::atomic_list)]
     pub cache_databases: Vec<u8>,
 }
 
 /// Periodic snapshots of the key-value store.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "duration(self.interval) >= duration('1s')",
     "message": "interval must be at least 1s",
@@ -93,8 +84,7 @@ pub struct KvSnapshotSettings<D> {
 }
 
 /// The bucket with a store's snapshots.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "duration(self.interval) >= duration('1s')",
     "message": "interval must be at least 1s",
@@ -105,7 +95,6 @@ pub struct KvBucketSettings {
     pub name: BucketName,
 
     /// URL of an S3-compatible store, such as `http://minio:9000`. Defaults to AWS's endpoint for `region`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<HttpUrl>,
 
     /// Region of the bucket.
@@ -115,7 +104,6 @@ pub struct KvBucketSettings {
 
     /// Folder in the bucket, under which each store has its own. If a policy omits it, the operator uses the UID of
     /// the namespace `kube-system`, so that clusters do not share their data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub prefix: Option<String>,
 
@@ -147,10 +135,6 @@ impl<D> KvSettings<D> {
             }),
         }
     }
-}
-
-pub(crate) fn default_kv_size() -> ByteSize {
-    ByteSize::mebibytes(64)
 }
 
 pub(crate) fn default_snapshot_interval() -> Duration {

@@ -1,14 +1,13 @@
 //! The sites of TCP and UDP listeners.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::SettingsTypes;
+use crate::schema;
 
 /// A group of backends in the failover order of a TCP or UDP listener.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", bound = "")]
+#[apply(api_object)]
+#[serde(bound = "")]
 #[schemars(bound = "", rename = "L4Site")]
 pub struct L4Site<F: SettingsTypes> {
     /// Name of the site in logs and metrics.
@@ -24,7 +23,8 @@ pub struct L4Site<F: SettingsTypes> {
     pub name: String,
 
     /// Backend sources, balanced as one set.
-    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES_PER_L4_GROUP), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES_PER_L4_GROUP), transform = schema::atomic_list)]
+    #[serde_with(skip_apply)]
     pub backends: Vec<F::Backend>,
 }
 

@@ -2,8 +2,6 @@
 
 use std::num::NonZeroU32;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::HEADER_PATTERN;
@@ -15,8 +13,7 @@ pub(crate) const MAX_RATE_LIMITS: u32 = 8;
 pub const MAX_RATE_LIMIT_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Limits the request rate, responding with 429 to excess requests. Each sidecar counts independently.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [
     json!({
         "rule": "self.name.matches('^[a-z0-9]+(-+[a-z0-9]+)*$')",
@@ -47,7 +44,6 @@ pub struct RateLimit {
 
     /// Header that groups requests when `scope` is `Header`, such as `X-Tenant`. Requests that lack the
     /// header form one group.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
     pub header: Option<String>,
 
@@ -56,26 +52,20 @@ pub struct RateLimit {
     pub requests: NonZeroU32,
 
     /// Period that `requests` applies to. At most 24h.
-    #[serde(default = "default_period")]
+    #[serde_inline_default(Duration::from_secs(1))]
     pub per: Duration,
 
     /// Maximum burst of requests after an idle period. Defaults to the value of `requests`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000))]
     pub burst: Option<NonZeroU32>,
 }
 
 /// How a rate limit groups requests.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum RateLimitScope {
     #[default]
     Listener,
     Client,
     Header,
     User,
-}
-
-fn default_period() -> Duration {
-    Duration::from_secs(1)
 }

@@ -1,8 +1,9 @@
 //! The mesh's access rules, which policies and configurations share.
 
-use std::{borrow::Cow, net::IpAddr};
+use std::net::IpAddr;
 
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use itertools::Itertools;
+use schemars::Schema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -25,14 +26,13 @@ pub const GRPC_NAME_PATTERN: &str = "^[A-Za-z_][A-Za-z0-9_.]*$";
 const ANY_ACCOUNT: &str = "*";
 
 /// Decides who may call the pods of a mesh, and whether plaintext is accepted.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct MeshAccess {
     /// Strict enforces `allow`, rejects plaintext callers and never sends plaintext to the mesh's Services.
     /// Permissive only counts the calls that `allow` would deny, and sends plaintext if a tunnel fails. Defaults to
     /// Strict with rules. Without a mode, `allow` and `default: Deny`, every caller is served, but a meshed pod is
     /// never called in plaintext.
-    #[serde(rename = "mode", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "mode")]
     #[schemars(with = "MeshMode")]
     pub written_mode: Option<MeshMode>,
 
@@ -45,20 +45,17 @@ pub struct MeshAccess {
     pub default: MeshDefault,
 
     /// The callers that each ServiceAccount admits.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_MESH_RULES), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_MESH_RULES), transform = schema::atomic_list)]
     pub allow: Vec<MeshAllowRule>,
 
     /// Ports that accept every caller, even in plaintext, such as those for an ingress controller or
     /// Prometheus.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_MESH_RULES), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_MESH_RULES), transform = schema::atomic_list)]
     pub open: Vec<MeshOpenRule>,
 }
 
 /// Whether a mesh requires mutual TLS.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum MeshMode {
     #[default]
     Permissive,
@@ -66,8 +63,7 @@ pub enum MeshMode {
 }
 
 /// How a mesh treats calls to an account that has no rules.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum MeshDefault {
     #[default]
     Allow,
@@ -75,8 +71,8 @@ pub enum MeshDefault {
 }
 
 /// Allows some ServiceAccounts to call others.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.from) || has(self.networks)",
     "fieldPath": ".from",
@@ -89,32 +85,31 @@ pub struct MeshAllowRule {
     #[schemars(
         length(min = 1, max = MAX_ITEMS_PER_MESH_RULE),
         inner(length(min = 1, max = 253), regex(pattern = ACCOUNT_NAME_PATTERN)),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
+    #[serde_with(skip_apply)]
     pub to: Vec<String>,
 
     /// The callers. An empty list admits nobody.
     // A policy must have the empty list, and a default in the schema would hide a missing field.
     #[serde(default)]
     #[schemars(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), transform = schema::atomic_list)]
+    #[serde_with(skip_apply)]
     pub from: Vec<CallerPattern>,
 
     /// Callers by their source address, in addition to those in `from`. They need no identity, and may use
     /// plaintext.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), transform = schema::atomic_list)]
     pub networks: Vec<IpNetwork>,
 
     /// Container ports that the callers may reach, by number or name. These are not a Service's ports.
     /// Defaults to all ports.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), transform = schema::atomic_list)]
     pub ports: Vec<MeshRulePort>,
 
     /// The HTTP requests and gRPC calls that the callers may send. Defaults to any traffic.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(min = 1, max = MAX_REQUESTS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = MAX_REQUESTS_PER_MESH_RULE), transform = schema::atomic_list)]
     pub requests: Vec<MeshRequestMatch>,
 }
 
@@ -127,8 +122,8 @@ pub enum MeshRulePort {
 }
 
 /// Matches a request if all of its fields do.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.path) ? has(self.path.value) : has(self.method) || has(self.grpcMethod)",
     "message": "a method, a grpcMethod or a path is required, and a path needs a value",
@@ -136,42 +131,37 @@ pub enum MeshRulePort {
 })]))]
 pub struct MeshRequestMatch {
     /// Path to match, without the query. Defaults to any path.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(transform = limit_path_cost)]
     pub path: Option<PathMatch>,
 
     /// Method to match, in uppercase. Defaults to any method.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<HttpMethod>,
 
     /// gRPC service and method to match.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc_method: Option<MeshGrpcMethod>,
 }
 
 /// Matches gRPC calls by their exact names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
+#[derive(Eq)]
 pub struct MeshGrpcMethod {
     /// The service with its package, such as `pay.Pay`.
     #[schemars(length(max = 256), regex(pattern = GRPC_NAME_PATTERN))]
     pub service: String,
 
     /// The method, such as `Charge`. Defaults to all methods.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256), regex(pattern = GRPC_NAME_PATTERN))]
     pub method: Option<String>,
 }
 
 /// Opens ports to every caller.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct MeshOpenRule {
     /// Names of the ServiceAccounts in this namespace whose pods open the ports. Defaults to all accounts.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_ITEMS_PER_MESH_RULE),
         inner(length(min = 1, max = 253), regex(pattern = ACCOUNT_NAME_PATTERN)),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
     pub to: Vec<String>,
 
@@ -179,8 +169,9 @@ pub struct MeshOpenRule {
     #[schemars(
         length(min = 1, max = MAX_ITEMS_PER_MESH_RULE),
         inner(range(min = 1, max = 65535)),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
+    #[serde_with(skip_apply)]
     pub ports: Vec<u16>,
 }
 
@@ -273,10 +264,7 @@ impl MeshAccess {
     /// Returns the sorted ports that pods running as this account open to every caller.
     pub fn open_ports(&self, namespace: &str, account: &str) -> Vec<u16> {
         let rules = self.open_rules((namespace, account));
-        let mut ports: Vec<u16> = rules.flat_map(|rule| &rule.ports).copied().collect();
-        ports.sort_unstable();
-        ports.dedup();
-        ports
+        rules.flat_map(|rule| &rule.ports).copied().sorted_unstable().dedup().collect()
     }
 }
 
@@ -325,19 +313,7 @@ fn limit_path_cost(path: &mut Schema) {
     }
 }
 
-impl JsonSchema for MeshRulePort {
-    fn schema_name() -> Cow<'static, str> {
-        "MeshRulePort".into()
-    }
-
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        schema::string_or_integer_schema(PORT_NAME_PATTERN, 15, 1..=65535, None)
-    }
-}
+unit_schema!(MeshRulePort, schema::string_or_integer_schema(PORT_NAME_PATTERN, 15, 1..=65535, None));
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,5 @@
 //! Browser login settings for OpenID Connect.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{ClaimHeader, MAX_CLAIM_HEADERS, PRINTABLE_PATTERN, is_default};
@@ -35,8 +33,7 @@ const DEFAULT_SCOPES: [&str; 3] = ["openid", "email", "profile"];
 
 /// Redirects browsers without a session to the issuer (authorization code flow with PKCE). Like oauth2-proxy,
 /// the listener serves `start`, `sign_in`, `sign_out`, `callback`, `userinfo` and `auth` under `pathPrefix`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.tls) || self.issuer.startsWith('https://')",
     "message": "tls needs an https issuer",
@@ -54,6 +51,7 @@ const DEFAULT_SCOPES: [&str; 3] = ["openid", "email", "profile"];
     "message": "sessionLifetime and refresh must be 1m to 8760h",
     "refusedIf": "`sessionLifetime` or `refresh` is less than 1m or more than 8760h",
 })]))]
+#[derive(derive_ctor::ctor)]
 pub struct OidcSettings<C, T> {
     /// Issuer URL, exactly as the issuer reports it. Used for discovery at
     /// `/.well-known/openid-configuration`.
@@ -64,126 +62,122 @@ pub struct OidcSettings<C, T> {
 
     /// TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the
     /// sidecar image).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub tls: Option<T>,
 
     /// Overrides the discovered endpoints, for an issuer that browsers and pods reach at different addresses.
     /// Discovery is skipped if `authorization`, `token` and `jwks` are all set.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[ctor(default)]
     pub endpoints: OidcEndpoints,
 
     /// Additional parameters of the authorization request, such as `prompt` or `audience`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 16), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = 16), transform = schema::atomic_list)]
+    #[ctor(default)]
     pub authorization_parameters: Vec<AuthorizationParameter>,
 
     /// Path under which the listener serves the login endpoints. Defaults to `/oauth2`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 128), regex(pattern = r"^(/[A-Za-z0-9._~-]+)+$"))]
+    #[ctor(default)]
     pub path_prefix: Option<String>,
 
     /// Claim that holds the user's groups. Headers and `allow` rules see it as `groups`. `a.b` selects a
     /// nested claim. Defaults to `groups`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
+    #[ctor(default)]
     pub groups_claim: Option<String>,
 
     /// Claim that holds the user's email address. Headers and `allow` rules see it as `email`. Only the
     /// standard claim is checked against `email_verified`. Defaults to `email`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
+    #[ctor(default)]
     pub email_claim: Option<String>,
 
     /// Accepts a JWT in Authorization in place of a session, with the same identity headers and `allow` rules.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub bearer_tokens: Option<BearerTokens>,
 
     /// Path prefixes, such as `/api`, where even a page navigation gets 401 instead of a login.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = 32),
         inner(length(min = 1, max = 256), regex(pattern = r"^/[!-~]*$")),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
+    #[ctor(default)]
     pub api_routes: Vec<String>,
 
     /// URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
     /// Set it if a proxy in front rewrites the host or strips a path prefix.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub redirect_url: Option<HttpUrl>,
 
     /// Scopes to request. Defaults to `[openid, email, profile]`. Many issuers require `offline_access` for
     /// `refresh`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_SCOPES),
         inner(length(min = 1, max = 128), regex(pattern = PRINTABLE_PATTERN)),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
+    #[ctor(default)]
     pub scopes: Vec<String>,
 
     /// Time after which a user must log in again, from 1m to 8760h.
     #[serde(default = "default_lifetime")]
+    #[ctor(expr(default_lifetime()))]
     pub session_lifetime: Duration,
 
     /// Interval at which the session and its claims are refreshed with the issuer, from 1m to 8760h. Disabled
     /// by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub refresh: Option<Duration>,
 
     /// Domain whose hosts share the session, such as example.com. Defaults to the host where the user logged
     /// in.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub cookie_domain: Option<DnsName>,
 
     /// Additional hosts allowed as redirect targets after login or sign-out. `*.example.com` matches
     /// subdomains. Append `:8443` for a specific port, or `:*` for any.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_REDIRECT_HOSTS), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_REDIRECT_HOSTS), transform = schema::atomic_list)]
+    #[ctor(default)]
     pub redirect_hosts: Vec<RedirectHost>,
 
     /// Claims to forward to the backend as headers, in addition to X-Forwarded-User (the `sub` claim),
     /// -Email, -Groups and -Preferred-Username. Client headers with these names are always removed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_CLAIM_HEADERS), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_CLAIM_HEADERS), transform = schema::atomic_list)]
+    #[ctor(default)]
     pub claim_headers: Vec<ClaimHeader>,
 
     /// Forwards the access token to the backend in X-Forwarded-Access-Token.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[ctor(default)]
     pub forward_access_token: bool,
 
     /// Forwards the ID token to the backend as a `Bearer` token in Authorization.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[ctor(default)]
     pub forward_id_token: bool,
 }
 
 /// URLs of an issuer's endpoints.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct OidcEndpoints {
     /// Authorization endpoint, which browsers open to log in.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub authorization: Option<HttpUrl>,
 
     /// Token endpoint, which the sidecar calls.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<HttpUrl>,
 
     /// Key set for verifying tokens, which the sidecar fetches.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub jwks: Option<HttpUrl>,
 
     /// UserInfo endpoint, which the sidecar calls for claims that the ID token lacks.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub user_info: Option<HttpUrl>,
 
     /// Logout endpoint, which browsers open to sign out.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub end_session: Option<HttpUrl>,
 }
 
 /// A query parameter of the authorization request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct AuthorizationParameter {
     /// Name of the parameter. It must not be one that the sidecar sets, such as `scope` or `state`.
     #[schemars(length(min = 1, max = 64))]
@@ -195,22 +189,19 @@ pub struct AuthorizationParameter {
 }
 
 /// The bearer tokens that a listener accepts in place of a session.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct BearerTokens {
     /// Audiences to accept in the issuer's tokens, in addition to the client ID.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 16), inner(length(min = 1, max = 256)), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = 16), inner(length(min = 1, max = 256)), transform = schema::atomic_list)]
     pub audiences: Vec<String>,
 
     /// Other issuers whose tokens are accepted.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 16), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = 16), transform = schema::atomic_list)]
     pub extra_issuers: Vec<BearerIssuer>,
 }
 
 /// An additional issuer of bearer tokens.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[apply(api_object)]
 pub struct BearerIssuer {
     /// Issuer URL. Its keys are located by discovery, or else at `/.well-known/jwks.json`.
     pub issuer: HttpUrl,
@@ -221,31 +212,6 @@ pub struct BearerIssuer {
 }
 
 impl<C, T> OidcSettings<C, T> {
-    /// Creates settings with defaults for all other fields.
-    pub fn new(issuer: HttpUrl, client: C) -> Self {
-        Self {
-            issuer,
-            client,
-            tls: None,
-            endpoints: OidcEndpoints::default(),
-            authorization_parameters: Vec::new(),
-            path_prefix: None,
-            groups_claim: None,
-            email_claim: None,
-            bearer_tokens: None,
-            api_routes: Vec::new(),
-            redirect_url: None,
-            scopes: Vec::new(),
-            session_lifetime: default_lifetime(),
-            refresh: None,
-            cookie_domain: None,
-            redirect_hosts: Vec::new(),
-            claim_headers: Vec::new(),
-            forward_access_token: false,
-            forward_id_token: false,
-        }
-    }
-
     /// Returns a copy with a different client secret source and TLS settings.
     pub fn with_client_and_tls<D, U>(&self, client: D, tls: Option<U>) -> OidcSettings<D, U> {
         OidcSettings {

@@ -2,10 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::units::Duration;
+use crate::{schema, units::Duration};
 
 pub const MAX_RETRY_ATTEMPTS: u32 = 10;
 
@@ -16,8 +13,7 @@ pub const RETRY_CODE_RANGE: RangeInclusive<u16> = 400..=599;
 pub const METHOD_PATTERN: &str = "^[A-Z][A-Z0-9_-]*$";
 
 /// Which requests a listener retries, how many times and after what delay.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct RetrySettings {
     /// If true, a GET or HEAD is retried on another backend whenever `timeouts.firstByte` expires. Use it for
     /// servers that always respond quickly, such as object stores. If false, with the default firstByte of
@@ -30,50 +26,43 @@ pub struct RetrySettings {
 
 /// Which requests a route retries, how many times and after what delay. An unset field takes its value from
 /// the listener's `retries`; the defaults apply only if it is unset there too.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct RetryPolicy {
     /// Maximum number of retries after the first try. Defaults to `2`. Even with 0, a request may be retried
     /// if no backend could have processed it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = MAX_RETRY_ATTEMPTS))]
     pub attempts: Option<u32>,
 
     /// HTTP statuses, from 400 to 599, that trigger a retry. Defaults to 502, 503 and 504.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(max = 200),
         inner(range(min = *RETRY_CODE_RANGE.start(), max = *RETRY_CODE_RANGE.end())),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
     pub codes: Option<Vec<u16>>,
 
     /// gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. The status must
     /// arrive before any response headers. Defaults to none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 16), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = 16), transform = schema::atomic_list)]
     pub grpc_codes: Option<Vec<GrpcCode>>,
 
     /// HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Bodies up
     /// to 64 KiB are replayed. Defaults to GET, HEAD and OPTIONS without a body.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(max = 16),
         inner(length(min = 1, max = 32), regex(pattern = METHOD_PATTERN)),
-        extend("x-kubernetes-list-type" = "atomic")
+        transform = schema::atomic_list
     )]
     pub methods: Option<Vec<String>>,
 
     /// Minimum delay before a retry. It doubles with each retry, up to ten times this value, and is jittered.
     /// Defaults to no delay.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub backoff: Option<Duration>,
 }
 
 /// A gRPC status other than OK.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[apply(api_enum)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-#[schemars(inline)]
 pub enum GrpcCode {
     Cancelled = 1,
     Unknown = 2,
@@ -101,8 +90,7 @@ impl GrpcCode {
 }
 
 /// Whether a request is answered or canceled when its client half-closes the connection.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum OnClientClose {
     #[default]
     Answer,

@@ -1,14 +1,12 @@
 //! HTTP listener routes, modeled on Gateway API's HTTPRoute so that rules are portable between the two.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
     MAX_SITES, PathMatchType, PathModifierType, RequestMirror, RetryPolicy, RouteFilter, RouteFilterType,
     RouteMatch, SessionPersistence, default_weight, is_default,
 };
-use crate::units::Duration;
+use crate::{schema, units::Duration};
 
 /// Maximum number of matches per route. The same limit applies to filters.
 pub(crate) const MAX_MATCHES_PER_ROUTE: u32 = 8;
@@ -18,8 +16,8 @@ pub(crate) const MAX_BACKEND_REF_WEIGHT: u32 = 1_000_000;
 /// A routing rule. If several routes match, the most specific wins: exact path, then regular expression, then
 /// longest prefix, then gRPC method, then method, then most headers, then most query parameters, then list
 /// order. A request that matches no route gets 404.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.filters) || !self.filters.exists(f, f.type == 'RequestRedirect') || !has(self.backendRefs)",
     "message": "backendRefs cannot be used with a RequestRedirect, which sends nothing to backends: remove one of them",
@@ -43,36 +41,27 @@ pub struct HttpRoute {
     pub name: String,
 
     /// Match conditions. A request must satisfy at least one. Defaults to all requests.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(min = 1, max = MAX_MATCHES_PER_ROUTE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = MAX_MATCHES_PER_ROUTE), transform = schema::atomic_list)]
     pub matches: Vec<RouteMatch>,
 
     /// Filters that modify or redirect requests, or modify responses.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(min = 1, max = MAX_MATCHES_PER_ROUTE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = MAX_MATCHES_PER_ROUTE), transform = schema::atomic_list)]
     pub filters: Vec<RouteFilter>,
 
     /// Sites and Services to split requests among. Each request is assigned to one of them by weight, and its
     /// retries stay there. Defaults to the listener's sites, in failover order.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(min = 1, max = MAX_SITES),
-        extend("x-kubernetes-list-type" = "atomic")
-    )]
+    #[schemars(length(min = 1, max = MAX_SITES), transform = schema::atomic_list)]
     pub backend_refs: Vec<BackendRef>,
 
     /// How to handle requests for a site with no healthy backend. Fail returns 503. UseOthers sends them to
     /// the route's other sites by weight. Defaults to Fail, or UseOthers if `splitBy` is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_site_down: Option<OnSiteDown>,
 
     /// Makes the split sticky: requests with the same authenticated user, header value or cookie value go to
     /// the same site. Requests without one are split randomly. Weight changes move as few users as possible.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_by: Option<SplitBy>,
 
     /// Keeps each client on one backend, by means of a cookie or header that the sidecar sets.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_persistence: Option<SessionPersistence>,
 
     /// Timeouts for this route, overriding the listener's.
@@ -81,7 +70,6 @@ pub struct HttpRoute {
 
     /// Retry policy for this route. Unset fields come from the listener's `retries`. If any field is set, a
     /// retry may reuse the same backend when no other is available. The retry budget still applies.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<RetryPolicy>,
 }
 
@@ -187,8 +175,7 @@ impl HttpRoute {
 }
 
 /// A site of the listener or a Service, with its weight in the route.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct BackendRef {
     /// Name of the site, or of a Service if `port` is set.
     #[schemars(length(min = 1, max = 63))]
@@ -197,31 +184,27 @@ pub struct BackendRef {
     /// Port number of the Service (policies only). Requests to the Service use the settings of the listener's
     /// first site, and the listener's health checks. If that site sets no `protocol`, the port's
     /// `appProtocol` applies.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub port: Option<u16>,
 
     /// Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
     /// policy. A namespace other than the policy's must allow access with the `sidecar.io/export-to`
     /// annotation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
 
     /// Share of requests relative to the route's other sites, regardless of how many backends each has. A
     /// site with weight 0 gets no requests. Defaults to `1`.
-    #[serde(default = "default_weight", skip_serializing_if = "is_default_weight")]
+    #[serde(default = "default_weight", skip_serializing_if = "super::backend::is_default_weight")]
     #[schemars(range(max = MAX_BACKEND_REF_WEIGHT))]
     pub weight: u32,
 
     /// Pauses traffic to this site if it fails significantly more often than the route's other sites. The
     /// first pause lasts 5 minutes, and later pauses are longer. Each sidecar decides independently.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub canary: bool,
 
     /// Filters for the requests that are assigned to this entry. They apply after those of the route.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(min = 1, max = MAX_MATCHES_PER_ROUTE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = MAX_MATCHES_PER_ROUTE), transform = schema::atomic_list)]
     pub filters: Vec<RouteFilter>,
 }
 
@@ -233,16 +216,14 @@ impl BackendRef {
 }
 
 /// How a route handles requests for a site with no healthy backend.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 pub enum OnSiteDown {
     Fail,
     UseOthers,
 }
 
 /// The key for sticky traffic splitting. Exactly one field must be set.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.user) ? !has(self.header) && !has(self.cookie) : has(self.header) != has(self.cookie)",
     "message": "exactly one of user, header and cookie is required",
@@ -250,17 +231,14 @@ pub enum OnSiteDown {
 })]))]
 pub struct SplitBy {
     /// If `true`, requests with the same authenticated client name go to the same site.
-    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("enum" = [true]))]
     pub user: bool,
 
     /// Name of a header, such as `X-User`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = super::HEADER_PATTERN))]
     pub header: Option<String>,
 
     /// Name of a cookie that the application sets.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = super::HEADER_PATTERN))]
     pub cookie: Option<String>,
 }
@@ -274,20 +252,13 @@ impl SplitBy {
 }
 
 /// Timeouts for a route, overriding the listener's. `0s` disables a timeout.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct RouteTimeouts {
     /// Timeout for the entire request, including retries and bodies. Defaults to the listener's
     /// `timeouts.total`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub request: Option<Duration>,
 
     /// Per-try timeout, until the end of the response. If the response has not started, requests that are
     /// safe to retry go to another backend, and others get 504. Otherwise, the response is aborted.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub backend_request: Option<Duration>,
-}
-
-fn is_default_weight(weight: &u32) -> bool {
-    *weight == default_weight()
 }

@@ -1,9 +1,7 @@
 //! The CORS filter of a route, with the fields of Gateway API's filter.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{HEADER_PATTERN, is_default};
+use crate::schema;
 
 const MAX_CORS_LIST_ITEMS: u32 = 64;
 const DEFAULT_MAX_AGE_SECS: u32 = 5;
@@ -13,16 +11,14 @@ pub const CORS_ORIGIN_PATTERN: &str =
     r"^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$";
 
 /// Answers CORS preflight requests, and replaces the CORS headers of other responses.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq)]
 pub struct Cors {
     /// Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_CORS_LIST_ITEMS),
         inner(length(min = 1, max = 253), regex(pattern = CORS_ORIGIN_PATTERN)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub allow_origins: Vec<String>,
 
@@ -31,29 +27,26 @@ pub struct Cors {
     pub allow_credentials: bool,
 
     /// Allowed methods besides GET, HEAD and POST, or `*` for all.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_CORS_LIST_ITEMS),
         inner(length(min = 1, max = 32), regex(pattern = HEADER_PATTERN)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub allow_methods: Vec<String>,
 
     /// Allowed request headers, or `*` for all.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_CORS_LIST_ITEMS),
         inner(length(min = 1, max = 256), regex(pattern = HEADER_PATTERN)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub allow_headers: Vec<String>,
 
     /// Response headers that scripts may read, or `*` for all.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_CORS_LIST_ITEMS),
         inner(length(min = 1, max = 256), regex(pattern = HEADER_PATTERN)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub expose_headers: Vec<String>,
 

@@ -1,11 +1,9 @@
 //! Route filters, which modify, redirect or mirror requests and modify responses.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Cors, HEADER_PATTERN, MAX_BACKEND_REF_WEIGHT, PRINTABLE_PATTERN, is_default};
-use crate::units::DnsName;
+use super::{Cors, HEADER_PATTERN, MAX_BACKEND_REF_WEIGHT, PRINTABLE_PATTERN};
+use crate::{schema, units::DnsName};
 
 /// Maximum number of headers in each of a filter's `set`, `add` and `remove` lists.
 pub(crate) const MAX_MODIFIED_HEADERS: u32 = 16;
@@ -14,8 +12,8 @@ pub(crate) const MAX_MODIFIED_HEADERS: u32 = 16;
 pub const ROUTE_PATH_PATTERN: &str = "^/[!$-;=@-~]*$";
 
 /// A route filter. Set the field that corresponds to `type`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.requestHeaderModifier) == (self.type == 'RequestHeaderModifier') && has(self.responseHeaderModifier) == (self.type == 'ResponseHeaderModifier') && has(self.requestRedirect) == (self.type == 'RequestRedirect') && has(self.urlRewrite) == (self.type == 'URLRewrite') && has(self.requestMirror) == (self.type == 'RequestMirror') && has(self.cors) == (self.type == 'CORS')",
     "message": "a filter must set exactly the field that matches its type",
@@ -27,32 +25,25 @@ pub struct RouteFilter {
     pub kind: RouteFilterType,
 
     /// Modifies request headers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_header_modifier: Option<HeaderModifier>,
 
     /// Modifies response headers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub response_header_modifier: Option<HeaderModifier>,
 
     /// Responds with a redirect.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_redirect: Option<RequestRedirect>,
 
     /// Rewrites the URL sent to the backend.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url_rewrite: Option<UrlRewrite>,
 
     /// Mirrors requests to another site.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_mirror: Option<RequestMirror>,
 
     /// Allows cross-origin requests from browsers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cors: Option<Cors>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 pub enum RouteFilterType {
     RequestHeaderModifier,
     ResponseHeaderModifier,
@@ -65,8 +56,8 @@ pub enum RouteFilterType {
 }
 
 /// Header modifications. Names are case-insensitive.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches('^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$')))",
     "message": "framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host",
@@ -74,27 +65,18 @@ pub enum RouteFilterType {
 })]))]
 pub struct HeaderModifier {
     /// Headers to set, replacing existing values.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(max = MAX_MODIFIED_HEADERS),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(max = MAX_MODIFIED_HEADERS), transform = schema::map_list("name"))]
     pub set: Vec<HeaderValue>,
 
     /// Headers to append to existing values.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(max = MAX_MODIFIED_HEADERS),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(max = MAX_MODIFIED_HEADERS), transform = schema::map_list("name"))]
     pub add: Vec<HeaderValue>,
 
     /// Names of headers to remove.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_MODIFIED_HEADERS),
         inner(length(min = 1, max = 256), regex(pattern = HEADER_PATTERN)),
-        extend("x-kubernetes-list-type" = "set")
+        transform = schema::set_list
     )]
     pub remove: Vec<String>,
 }
@@ -127,8 +109,8 @@ pub(super) fn is_protected_header(name: &str) -> bool {
 }
 
 /// A header name and value.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq)]
 pub struct HeaderValue {
     /// Name of the header.
     #[schemars(length(min = 1, max = 256), regex(pattern = HEADER_PATTERN))]
@@ -140,24 +122,19 @@ pub struct HeaderValue {
 }
 
 /// Redirects to the request's URL with these parts replaced.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq)]
 pub struct RequestRedirect {
     /// Scheme to redirect to. Defaults to the request's scheme.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub scheme: Option<RedirectScheme>,
 
     /// Host name to redirect to, without a port. Defaults to the request's host.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<DnsName>,
 
     /// Replacement path.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<PathModifier>,
 
     /// Port to redirect to. Defaults to the port of `scheme` if that is set, or else the request's port.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub port: Option<u16>,
 
@@ -168,31 +145,28 @@ pub struct RequestRedirect {
     pub status_code: u16,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[apply(api_enum)]
 #[serde(rename_all = "lowercase")]
-#[schemars(inline)]
 pub enum RedirectScheme {
     Http,
     Https,
 }
 
 /// Rewrites the host or path sent to the backend.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq)]
 pub struct UrlRewrite {
     /// Replaces the `Host` header.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<DnsName>,
 
     /// Replacement path.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<PathModifier>,
 }
 
 /// Mirrors requests without delaying them. Mirrored requests are not retried, and their responses are
 /// discarded.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.percent) || !has(self.fraction)",
     "message": "only one of percent and fraction is allowed",
@@ -207,42 +181,37 @@ pub struct RequestMirror {
     pub backend_ref: MirrorRef,
 
     /// Percentage of requests to mirror. Defaults to `100`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 100))]
     pub percent: Option<u32>,
 
     /// Fraction of requests to mirror, for finer control than `percent`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fraction: Option<Fraction>,
 
     /// Keeps `Authorization` and `Cookie` in mirrored requests.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub credentials: bool,
 }
 
 /// A site of the listener, or a Service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq)]
 pub struct MirrorRef {
     /// Name of the site, or of a Service if `port` is set.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
 
     /// Port number of the Service (policies only).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub port: Option<u16>,
 
     /// Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
     /// policy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
 }
 
 /// A fraction of requests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Copy, Eq)]
 pub struct Fraction {
     /// Numerator of the fraction.
     #[schemars(range(max = MAX_BACKEND_REF_WEIGHT))]
@@ -255,8 +224,8 @@ pub struct Fraction {
 }
 
 /// Replaces the path and preserves the query.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.replaceFullPath) == (self.type == 'ReplaceFullPath') && has(self.replacePrefixMatch) == (self.type == 'ReplacePrefixMatch')",
     "message": "path must set exactly the field that matches its type",
@@ -268,18 +237,15 @@ pub struct PathModifier {
     pub kind: PathModifierType,
 
     /// Replaces the entire path.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024), regex(pattern = ROUTE_PATH_PATTERN))]
     pub replace_full_path: Option<String>,
 
     /// Replaces the matched prefix of the path.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024), regex(pattern = ROUTE_PATH_PATTERN))]
     pub replace_prefix_match: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 pub enum PathModifierType {
     ReplaceFullPath,
     ReplacePrefixMatch,

@@ -1,53 +1,41 @@
 //! Request matching conditions of a route.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::is_default;
+use crate::schema;
 
 /// Maximum number of headers in a route match. The same limit applies to query parameters.
 pub(crate) const MAX_HEADER_OR_QUERY_MATCHES: u32 = 8;
 
 /// A set of conditions. A request matches if it satisfies all of them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq, Hash)]
 pub struct RouteMatch {
     /// Path to match, without the query. Defaults to any path.
     #[serde(skip_serializing_if = "is_default")]
     pub path: PathMatch,
 
     /// Method to match, in uppercase. Defaults to any method.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<HttpMethod>,
 
     /// Regular expression for the method name of a gRPC call, which is the last segment of its path. A match
     /// on a service's path prefix takes precedence.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub grpc_method: Option<String>,
 
     /// Headers to match. Names are case-insensitive. The values of a repeated header are joined with commas.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(max = MAX_HEADER_OR_QUERY_MATCHES),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(max = MAX_HEADER_OR_QUERY_MATCHES), transform = schema::map_list("name"))]
     pub headers: Vec<FieldMatch>,
 
     /// Query parameters to match. If one is repeated, its first value is used.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(max = MAX_HEADER_OR_QUERY_MATCHES),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(max = MAX_HEADER_OR_QUERY_MATCHES), transform = schema::map_list("name"))]
     pub query_params: Vec<FieldMatch>,
 }
 
 /// Matches the request path.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq, Hash)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "(has(self.type) && self.type == 'RegularExpression') || !has(self.value) || (self.value.startsWith('/') && !self.value.matches('//|/[.]{1,2}(/|$)|[#?]'))",
     "message": "value must be a path that begins with /, without //, /../, query or fragment",
@@ -71,8 +59,7 @@ pub struct PathMatch {
     pub value: String,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum PathMatchType {
     Exact,
     #[default]
@@ -81,8 +68,8 @@ pub enum PathMatchType {
 }
 
 /// Matches a header or query parameter.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.type) || self.type != 'RegularExpression' || (''.matches(self.value) ? true : true)",
     "message": "value must be a regular expression in RE2 syntax",
@@ -103,27 +90,27 @@ pub struct FieldMatch {
     pub value: String,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum FieldMatchType {
     #[default]
     Exact,
     RegularExpression,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "UPPERCASE")]
+#[apply(crate::named_enum!)]
+#[derive(Hash, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 #[schemars(inline)]
+#[serde(rename_all = "UPPERCASE")]
 pub enum HttpMethod {
-    Get,
-    Head,
-    Post,
-    Put,
-    Delete,
-    Connect,
-    Options,
-    Trace,
-    Patch,
+    Get = "GET",
+    Head = "HEAD",
+    Post = "POST",
+    Put = "PUT",
+    Delete = "DELETE",
+    Connect = "CONNECT",
+    Options = "OPTIONS",
+    Trace = "TRACE",
+    Patch = "PATCH",
 }
 
 impl RouteMatch {
@@ -138,22 +125,6 @@ impl RouteMatch {
         };
         self.path =
             PathMatch { kind: PathMatchType::RegularExpression, value: format!("{service}/(?:{method})") };
-    }
-}
-
-impl HttpMethod {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Get => "GET",
-            Self::Head => "HEAD",
-            Self::Post => "POST",
-            Self::Put => "PUT",
-            Self::Delete => "DELETE",
-            Self::Connect => "CONNECT",
-            Self::Options => "OPTIONS",
-            Self::Trace => "TRACE",
-            Self::Patch => "PATCH",
-        }
     }
 }
 

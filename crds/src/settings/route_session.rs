@@ -1,14 +1,10 @@
 //! Session persistence of a route, with the fields of Gateway API's `sessionPersistence`.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{HEADER_PATTERN, is_default, route_filter::is_protected_header};
 use crate::units::Duration;
 
 /// Keeps a client on one backend for as long as that backend is available, regardless of weights.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct SessionPersistence {
     /// Whether the sidecar sets a cookie, or a response header that the client must send back. Defaults to
     /// `Cookie`.
@@ -16,12 +12,10 @@ pub struct SessionPersistence {
     pub kind: SessionPersistenceType,
 
     /// Name of the cookie or header. Defaults to a name that is unique to the route.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
     pub session_name: Option<String>,
 
     /// Maximum age of a session. If unset, sessions do not expire.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub absolute_timeout: Option<Duration>,
 
     /// Settings of the cookie.
@@ -29,8 +23,7 @@ pub struct SessionPersistence {
     pub cookie_config: SessionCookie,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum SessionPersistenceType {
     #[default]
     Cookie,
@@ -38,8 +31,8 @@ pub enum SessionPersistenceType {
 }
 
 /// Settings of the cookie that names a session's backend.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Copy)]
 pub struct SessionCookie {
     /// A Session cookie lasts until the browser is closed. A Permanent cookie lasts for `absoluteTimeout`,
     /// which must be set. Defaults to `Session`.
@@ -47,8 +40,7 @@ pub struct SessionCookie {
     pub lifetime_type: CookieLifetimeType,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum CookieLifetimeType {
     #[default]
     Session,

@@ -1,17 +1,12 @@
 //! Health check scheduling.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use crate::units::Duration;
 
 /// The schedule of health checks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Copy)]
 pub struct CheckSchedule {
     /// Port to send checks to. Defaults to the backend's port.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub port: Option<u16>,
 

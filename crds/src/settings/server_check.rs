@@ -1,7 +1,5 @@
 //! Active health checks for TCP and UDP backends.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{CheckSchedule, HOST_PATTERN, PRINTABLE_PATTERN, check_types};
@@ -13,9 +11,7 @@ use crate::{
 /// Active health checks for the backends of a TCP or UDP listener. Set at most one check type; with none, the
 /// check only opens a TCP connection. Checks use TLS if backend connections do. A backend's state is unknown
 /// until its first check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [schema::nonzero_interval_and_timeout_rule(), check_types::rule_allowing_one_health_check_type(), json!({
     "rule": "!has(self.tls) || !has(self.udp)",
     "message": "a udp check cannot use TLS: remove tls, or use an http check",
@@ -29,31 +25,25 @@ use crate::{
 pub struct ServerCheckSettings<P, T> {
     /// Sends an HTTP GET, often to another port. For example, CockroachDB reports draining at
     /// `/health?ready=1`, which a TCP connect check cannot detect.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpCheck>,
 
     /// Checks that a PostgreSQL server accepts sessions, and optionally its role. Passwords use SCRAM or MD5,
     /// or cleartext only over TLS.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres: Option<PostgresCheckSettings<P>>,
 
     /// Logs in to a MySQL or MariaDB server. Use this instead of a TCP connect, because these servers block
     /// hosts that connect without logging in.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mysql: Option<MysqlCheck>,
 
     /// Checks that a Redis server responds, and optionally its role. The password is sent in cleartext, so
     /// use TLS on untrusted networks.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub redis: Option<RedisCheckSettings<P>>,
 
     /// Sends a datagram and waits for a reply. Only for UDP listeners.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub udp: Option<UdpCheck>,
 
     /// TLS settings for the check, overriding backendTls. Use them when the application, not the sidecar,
     /// originates TLS. PostgreSQL checks negotiate TLS with SSLRequest.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<T>,
 
     /// Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
@@ -77,29 +67,28 @@ pub struct ServerCheckSettings<P, T> {
 }
 
 /// An HTTP GET health check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 pub struct HttpCheck {
     /// Path to request.
     #[schemars(length(min = 1, max = 1024), regex(pattern = "^/[!-~]*$"))]
     pub path: String,
 
     /// Host header. Defaults to the backend's address.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 259), regex(pattern = HOST_PATTERN))]
     pub host: Option<String>,
 
     /// Status codes that count as healthy, each a code or a range such as `200-299`.
-    #[serde(default = "default_statuses")]
-    #[schemars(length(min = 1, max = 16), extend("x-kubernetes-list-type" = "atomic", "x-kubernetes-validations" = [schema::ascending_status_ranges_rule()]))]
+    #[serde_inline_default(vec![StatusRange::single(200)])]
+    #[schemars(length(min = 1, max = 16), transform = schema::atomic_list, extend("x-kubernetes-validations" = [schema::ascending_status_ranges_rule()]))]
+    #[serde_with(skip_apply)]
     pub expected_statuses: Vec<StatusRange>,
 }
 
 /// A PostgreSQL startup handshake. The check logs in only if a password or role is set. A server that asks
 /// for a password or is at its connection limit counts as up. One that is starting or shutting down does not.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[apply(api_object)]
+#[derive(Eq, educe::Educe)]
 #[educe(Default)]
-#[serde(rename_all = "camelCase")]
 pub struct PostgresCheckSettings<P> {
     /// User to log in as. The user requires only the CONNECT privilege.
     #[serde(default = "default_user")]
@@ -108,7 +97,6 @@ pub struct PostgresCheckSettings<P> {
     pub user: String,
 
     /// Database to connect to. Defaults to the user name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = PRINTABLE_PATTERN))]
     pub database: Option<String>,
 
@@ -117,13 +105,11 @@ pub struct PostgresCheckSettings<P> {
 
     /// Logs in and requires this role. Primary accepts writes; Replica is in recovery and read-only. A server
     /// in another role gets no traffic, even if it is the only one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<PostgresRole>,
 }
 
 /// The required replication role of a PostgreSQL server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 pub enum PostgresRole {
     Primary,
     Replica,
@@ -131,9 +117,8 @@ pub enum PostgresRole {
 
 /// A MySQL login without a password. A server that rejects the login still counts as up. A server at its
 /// connection limit is also up, but new connections prefer other servers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq)]
 pub struct MysqlCheck {
     /// User to log in as. Create this user with no password and no privileges, or the server will log every
     /// check.
@@ -144,8 +129,8 @@ pub struct MysqlCheck {
 
 /// A Redis PING that expects PONG. It fails while the server is loading data, or if the server has lost its
 /// master and refuses to serve stale data.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Default, Eq)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.user) || has(self.passwordSecret)",
     "message": "user needs passwordSecret",
@@ -153,7 +138,6 @@ pub struct MysqlCheck {
 })]))]
 pub struct RedisCheckSettings<P> {
     /// ACL user name. Defaults to `default`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = PRINTABLE_PATTERN))]
     pub user: Option<String>,
 
@@ -162,13 +146,11 @@ pub struct RedisCheckSettings<P> {
 
     /// Requires this role, as reported by ROLE. Master accepts writes; Replica replicates from a master. A
     /// server in another role gets no traffic, even if it is the only one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<RedisRole>,
 }
 
 /// The required replication role of a Redis server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 pub enum RedisRole {
     Master,
     Replica,
@@ -176,8 +158,7 @@ pub enum RedisRole {
 
 /// A datagram and the expected prefix of the reply. It is sent up to three times within the timeout, to
 /// tolerate loss.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "has(self.send) != has(self.sendHex)",
     "message": "exactly one of send and sendHex is required",
@@ -189,21 +170,17 @@ pub enum RedisRole {
 })]))]
 pub struct UdpCheck {
     /// Payload to send, as text.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub send: Option<String>,
 
     /// Payload to send, as hex.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send_hex: Option<HexBytes>,
 
     /// Expected reply prefix, as text. If neither `expect` nor `expectHex` is set, any reply passes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub expect: Option<String>,
 
     /// Expected reply prefix, as hex.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect_hex: Option<HexBytes>,
 }
 
@@ -273,8 +250,4 @@ impl UdpCheck {
 /// already shows that the server is up.
 fn default_user() -> String {
     "sidecar".to_owned()
-}
-
-fn default_statuses() -> Vec<StatusRange> {
-    vec![StatusRange::single(200)]
 }

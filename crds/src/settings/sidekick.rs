@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Built-in endpoints compatible with MinIO's sidekick load balancer.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Copy, Eq)]
 pub struct MinioCompatEndpoints {
     /// GET `/v1/health` returns 200 if any site has a healthy backend, and 502 otherwise. Exempt from
     /// `authentication`.

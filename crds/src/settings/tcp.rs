@@ -2,8 +2,6 @@
 
 use std::num::NonZeroU32;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
@@ -24,8 +22,8 @@ pub(crate) const MAX_SERVER_NAMES: u32 = 16;
 const DEFAULT_CONNECT_TRIES: NonZeroU32 = NonZeroU32::new(3).unwrap();
 
 /// A local address whose TCP connections are proxied unchanged to backends.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", bound = "")]
+#[apply(api_object)]
+#[serde(bound = "")]
 #[schemars(bound = "", rename = "TcpListener", extend("x-kubernetes-validations" = [schema::port_required_rule(), schema::no_address_when_intercepting_rule(), schema::service_excludes_hostnames_rule(), json!({
     "rule": "!has(self.tls) || !has(self.tls.plainText) || self.tls.plainText == 'Refuse' || has(self.tls.startTls)",
     "message": "plainText needs startTls: set it too, or remove plainText",
@@ -55,12 +53,15 @@ const DEFAULT_CONNECT_TRIES: NonZeroU32 = NonZeroU32::new(3).unwrap();
     "message": "routes cannot be used with tls, backendTls, protocol or rebalance: remove these, or routes",
     "refusedIf": "`routes` is set with `tls`, `backendTls`, `protocol` or `rebalance`",
 })]))]
+#[derive(derive_ctor::ctor)]
 pub struct TcpListener<F: SettingsTypes> {
     /// Name of the listener in logs, metrics and errors.
     #[schemars(length(min = 1, max = 63), transform = F::constrain_name_schema)]
+    #[ctor(into)]
     pub name: String,
 
     #[serde(flatten)]
+    #[ctor(default)]
     pub names: F::Names,
 
     /// Address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
@@ -68,67 +69,62 @@ pub struct TcpListener<F: SettingsTypes> {
     /// `injection.volumeMounts`.
     #[serde(default = "loopback")]
     #[schemars(transform = F::constrain_listen_address_schema)]
+    #[ctor(expr(loopback()))]
     pub address: ListenAddress,
 
     /// Port to listen on. Omit it for a Unix socket, and in a policy if `service` is set. Port 15470 is
     /// reserved.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         range(min = 1, max = 65535),
         extend("x-kubernetes-validations" = [schema::no_admin_port_rule()])
     )]
+    #[ctor(expr(u16 -> Some(port)))]
     pub port: Option<u16>,
 
     /// Terminates client TLS. If unset, traffic passes through unchanged, encrypted or not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub tls: Option<TcpListenerTlsSettings<F::ListenerTls>>,
 
     /// Routes connections by TLS server name (SNI), without terminating TLS.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(min = F::MIN_SITES_AND_ROUTES, max = MAX_TCP_ROUTES),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]),
+        transform = schema::map_list("name"),
     )]
+    #[ctor(default)]
     pub routes: Vec<TcpRoute<F>>,
 
     /// Backend sources, balanced as one set. If routes are set, these backends serve clients that match no
     /// route or do not use TLS; if there are no backends, such clients are disconnected. Defaults to the
     /// captured Service or host, if any.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        !skip_serializing_if,
-        length(max = F::MAX_BACKEND_SOURCES),
-        extend("x-kubernetes-list-type" = "atomic")
-    )]
+    #[schemars(!skip_serializing_if, length(max = F::MAX_BACKEND_SOURCES), transform = schema::atomic_list)]
     pub backends: Vec<F::Backend>,
 
     /// Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
     /// connections.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(min = F::MIN_SITES_AND_ROUTES, max = MAX_SITES),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(min = F::MIN_SITES_AND_ROUTES, max = MAX_SITES), transform = schema::map_list("name"))]
+    #[ctor(default)]
     pub sites: Vec<L4Site<F>>,
 
     /// Originates TLS to the backends and verifies their certificates on behalf of the application. If unset,
     /// traffic passes through unchanged.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub backend_tls: Option<TcpBackendTlsSettings<F::BackendTls>>,
 
     /// Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is
     /// set.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
+    #[ctor(default)]
     pub health: F::ServerCheck,
 
     #[serde(flatten)]
+    #[ctor(default)]
     pub settings: TcpSettings,
 }
 
 /// Backends for connections with a matching TLS server name.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", bound = "")]
+#[apply(api_object)]
+#[serde(bound = "")]
 #[schemars(bound = "", rename = "TcpRoute")]
 pub struct TcpRoute<F: SettingsTypes> {
     /// Name of the route in logs and metrics.
@@ -145,22 +141,21 @@ pub struct TcpRoute<F: SettingsTypes> {
 
     /// Server names to match, such as `a.example.com`, or `*.example.com` for all subdomains. Exact names win
     /// over wildcards, and longer wildcards over shorter ones. Names must be unique across routes.
-    #[schemars(length(min = 1, max = MAX_SERVER_NAMES), extend("x-kubernetes-list-type" = "set"))]
+    #[schemars(length(min = 1, max = MAX_SERVER_NAMES), transform = schema::set_list)]
+    #[serde_with(skip_apply)]
     pub server_names: Vec<ServerNamePattern>,
 
     /// Backend sources, balanced as one set.
-    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES_PER_L4_GROUP), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES_PER_L4_GROUP), transform = schema::atomic_list)]
+    #[serde_with(skip_apply)]
     pub backends: Vec<F::Backend>,
 }
 
 /// Load balancing, limit and logging settings of a TCP listener.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct TcpSettings {
     /// Application protocol to inspect. If unset, traffic is not inspected. With Postgres, cancel requests
     /// reach the server that runs the query. Setting `startTls` implies this field.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub protocol: Option<TcpProtocol>,
 
     /// Load balancing algorithm. LeastConnections picks the backend with the fewest connections relative to
@@ -172,7 +167,6 @@ pub struct TcpSettings {
 
     /// Time over which a new or recovered backend ramps up from 10% to its full share of new connections.
     /// Disabled by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_start: Option<Duration>,
 
     /// Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
@@ -218,7 +212,6 @@ pub struct TcpSettings {
 
     /// When a backend joins or recovers, closes excess connections to other backends, longest idle first, so
     /// that clients reconnect. If unset, existing connections stay where they are.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<Rebalance>,
 
     /// PROXY protocol settings. Proxies use this protocol to pass on the client address.
@@ -227,28 +220,10 @@ pub struct TcpSettings {
     pub proxy_protocol: ProxyProtocol,
 
     /// Logs one line to standard output when a connection ends. Disabled by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub access_log: Option<ConnectionLog>,
 }
 
 impl<F: SettingsTypes> TcpListener<F> {
-    /// Creates a loopback listener with default settings.
-    pub fn new(name: impl Into<String>, port: u16, backends: Vec<F::Backend>) -> Self {
-        Self {
-            name: name.into(),
-            names: F::Names::default(),
-            address: loopback(),
-            port: Some(port),
-            tls: None,
-            routes: Vec::new(),
-            backends,
-            sites: Vec::new(),
-            backend_tls: None,
-            health: F::ServerCheck::default(),
-            settings: TcpSettings::default(),
-        }
-    }
-
     pub fn socket_address(&self) -> Address {
         self.address.with_port(self.port.unwrap_or_default())
     }
@@ -293,8 +268,7 @@ fn is_default_tries(tries: &NonZeroU32) -> bool {
 }
 
 /// Whether open connections are kept or closed when their backend is marked down.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum OnBackendDown {
     #[default]
     Keep,
@@ -304,9 +278,8 @@ pub enum OnBackendDown {
 /// When a backend joins or recovers, closes excess connections to other backends, longest idle first. Clients
 /// such as connection pools then reconnect. Only enough connections are closed to give the new backend its
 /// fair share.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Copy)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "self.quiet.matches('[1-9]')",
     "message": "quiet must be longer than zero",
@@ -326,8 +299,8 @@ pub struct Rebalance {
 }
 
 /// PROXY protocol settings, for passing the client address between proxies.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Copy)]
 pub struct ProxyProtocol {
     /// Requires a PROXY protocol v1 or v2 header and closes connections without one. Clients can claim any
     /// address, so use it only if nothing but a proxy can reach the listener.
@@ -335,13 +308,11 @@ pub struct ProxyProtocol {
 
     /// PROXY protocol version to send to backends, before any TLS handshake. If unset, they see the sidecar's
     /// address.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub send: Option<ProxyProtocolVersion>,
 }
 
 /// A PROXY protocol version. V1 is text, and V2 is binary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 pub enum ProxyProtocolVersion {
     V1,
     V2,

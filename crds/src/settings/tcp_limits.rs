@@ -2,16 +2,12 @@
 
 use std::num::NonZeroU32;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::units::Duration;
 
 /// Concurrency limits per backend, for this sidecar. Clients are queued if all backends are at their limit.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "self.queueTimeout.matches('[1-9]')",
     "message": "queueTimeout must be longer than zero",
@@ -19,7 +15,6 @@ use crate::units::Duration;
 })]))]
 pub struct TcpBackendLimits {
     /// Maximum connections per backend. Defaults to unlimited.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub max_connections: Option<u32>,
 
@@ -34,9 +29,7 @@ pub struct TcpBackendLimits {
 }
 
 /// Connection timeouts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "self.connect.matches('[1-9]') && (!has(self.user) || self.user.matches('[1-9]'))",
     "message": "connect and user must be longer than zero",
@@ -55,13 +48,12 @@ pub struct TcpTimeouts {
     /// Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long
     /// because the peer is dead or not reading. If unset, the kernel drops dead peers after about 15 minutes,
     /// and stalled readers are subject to `idle`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<Duration>,
 }
 
 /// TCP keepalive probes on idle connections. Durations are in whole seconds, up to 32767.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Copy)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "self.after.matches('[1-9]') && self.interval.matches('[1-9]')",
     "message": "after and interval must be longer than zero",
@@ -70,19 +62,15 @@ pub struct TcpTimeouts {
 pub struct TcpKeepAlive {
     /// Idle time before the first probe. Set it below the idle timeout of any firewalls and cloud load
     /// balancers on the path.
+    #[educe(Default = Duration::from_secs(30))]
     pub after: Duration,
 
     /// Interval between unanswered probes.
+    #[educe(Default = Duration::from_secs(5))]
     pub interval: Duration,
 
     /// Number of unanswered probes that close the connection.
     #[schemars(range(min = 1, max = 100))]
+    #[educe(Default = const { NonZeroU32::new(3).unwrap() })]
     pub probes: NonZeroU32,
-}
-
-impl Default for TcpKeepAlive {
-    fn default() -> Self {
-        const DEFAULT_PROBES: NonZeroU32 = NonZeroU32::new(3).unwrap();
-        Self { after: Duration::from_secs(30), interval: Duration::from_secs(5), probes: DEFAULT_PROBES }
-    }
 }

@@ -1,15 +1,11 @@
 //! HTTP request timeouts.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::units::Duration;
 
 /// Request timeouts of a listener. Only `total` can expire while a body is still being transferred.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "[self.connect, self.firstByte, self.idle].all(limit, limit.matches('[1-9]')) && (!has(self.total) || self.total.matches('[1-9]'))",
     "message": "connect, firstByte, idle and total must be longer than zero",
@@ -33,7 +29,6 @@ pub struct HttpTimeouts {
     pub idle: Duration,
 
     /// Timeout for the entire request, including retries and bodies. Defaults to no timeout.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub total: Option<Duration>,
 
     /// How long an idle backend connection is kept open. Must be below the backend's own idle timeout, which

@@ -1,29 +1,25 @@
 //! TLS settings for listeners and backends.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use crate::units::{AccountPattern, DnsName};
 
 /// Maximum number of names in a self-signed certificate.
 pub(crate) const MAX_SELF_SIGNED_HOSTS: u32 = 16;
 
 /// Listener TLS settings common to policies and configurations. `C` is the source of the client CAs.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema, educe::Educe)]
+#[apply(api_object)]
+#[derive(Eq, Hash, educe::Educe)]
 #[educe(Default)]
-#[serde(rename_all = "camelCase")]
 pub struct ListenerTlsSettings<C> {
     /// Uses a self-signed certificate that each sidecar generates at startup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub self_signed: Option<SelfSigned>,
 
     /// Uses the sidecar's operator-issued identity as the certificate. Only clients whose sidecar runs as one
     /// of these ServiceAccounts may connect.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<TrustedAccounts>,
 
     /// Requests client certificates (mutual TLS).
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde_with(skip_apply)]
     pub client_ca: Option<ClientCa<C>>,
 
     /// Minimum TLS version. Defaults to `TLSv1.2`.
@@ -33,8 +29,8 @@ pub struct ListenerTlsSettings<C> {
 }
 
 /// Verification of client certificates (mutual TLS).
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct ClientCa<C> {
     #[serde(flatten)]
     pub source: C,
@@ -46,13 +42,11 @@ pub struct ClientCa<C> {
 }
 
 /// Certificate verification and TLS versions for upstream connections.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
+#[derive(Eq, Hash)]
 pub struct BackendTlsSettings {
     /// Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
     /// `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub server_name: Option<DnsName>,
 
     /// Disables server verification, so anyone on the path can read and modify traffic. For testing only.
@@ -64,14 +58,13 @@ pub struct BackendTlsSettings {
     pub min_version: TlsVersion,
 
     /// Maximum TLS version. Defaults to `TLSv1.3`.
-    #[serde(skip_serializing_if = "TlsVersion::is_newest")]
-    #[educe(Default = TlsVersion::V13)]
+    #[serde(skip_serializing_if = "crate::settings::is_default")]
     pub max_version: TlsVersion,
 }
 
 /// TLS termination for a TCP listener, including STARTTLS.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct TcpListenerTlsSettings<T> {
     #[serde(flatten)]
     pub settings: T,
@@ -79,18 +72,17 @@ pub struct TcpListenerTlsSettings<T> {
     /// Lets clients negotiate TLS within their protocol. Postgres uses SSLRequest, which all clients support
     /// (`sslmode=require` or stricter), and also accepts direct TLS (`sslnegotiation=direct`). If unset, TLS
     /// starts with the first byte.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_tls: Option<TcpProtocol>,
 
     /// How to handle clients that do not request TLS. Refuse returns an error that asks for TLS. Allow serves
     /// them in plaintext without a certificate, regardless of `clientCa`. Defaults to `Refuse`.
-    #[serde(default, skip_serializing_if = "PlainTextPolicy::is_refused")]
+    #[serde(default, skip_serializing_if = "crate::settings::is_default")]
     pub plain_text: PlainTextPolicy,
 }
 
 /// TLS settings for connections from a TCP listener to its backends, including STARTTLS.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct TcpBackendTlsSettings<T> {
     #[serde(flatten)]
     pub settings: T,
@@ -98,37 +90,26 @@ pub struct TcpBackendTlsSettings<T> {
     /// Negotiates TLS within the backends' protocol. Postgres uses SSLRequest, which all PostgreSQL and
     /// CockroachDB versions support. If unset, TLS starts immediately. PostgreSQL accepts that only from
     /// version 17, and only with `protocol: Postgres`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_tls: Option<TcpProtocol>,
 }
 
 /// The application protocol of a TCP listener.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum)]
 pub enum TcpProtocol {
     Postgres,
 }
 
 /// How a STARTTLS listener handles clients that do not request TLS.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum PlainTextPolicy {
     #[default]
     Refuse,
     Allow,
 }
 
-impl PlainTextPolicy {
-    fn is_refused(&self) -> bool {
-        *self == Self::Refuse
-    }
-}
-
 /// A TLS version. Versions before 1.2 are insecure and not supported.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
-)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
+#[derive(PartialOrd, Ord)]
 pub enum TlsVersion {
     #[serde(rename = "TLSv1.2")]
     V12,
@@ -145,24 +126,20 @@ impl TlsVersion {
     pub(crate) fn is_oldest(&self) -> bool {
         *self == Self::V12
     }
-
-    pub(crate) fn is_newest(&self) -> bool {
-        *self == Self::V13
-    }
 }
 
 /// A self-signed certificate that each sidecar generates at startup.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct SelfSigned {
     /// Host names and IP addresses to include in the certificate.
     #[schemars(length(min = 1, max = MAX_SELF_SIGNED_HOSTS))]
+    #[serde_with(skip_apply)]
     pub hosts: Vec<DnsName>,
 }
 
 /// Whether clients must present a certificate.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[apply(api_enum_with_default)]
 pub enum ClientCaMode {
     #[default]
     Required,
@@ -186,10 +163,11 @@ impl<C> ListenerTlsSettings<C> {
 pub(crate) const MAX_ACCOUNTS: u32 = 64;
 
 /// The ServiceAccounts whose identities are trusted.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 pub struct TrustedAccounts {
     /// ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.
     #[schemars(length(min = 1, max = MAX_ACCOUNTS))]
+    #[serde_with(skip_apply)]
     pub accounts: Vec<AccountPattern>,
 }

@@ -2,8 +2,6 @@
 
 use std::num::NonZeroU32;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{schema, units::HttpUrl};
@@ -11,9 +9,7 @@ use crate::{schema, units::HttpUrl};
 /// W3C Trace Context propagation. A valid `traceparent` and its `tracestate` are forwarded unchanged;
 /// otherwise a `traceparent` is generated. If `export` is set, the sidecar adds its own span to each sampled
 /// trace, as the parent of the backend's span.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct TracingSettings<E> {
     /// Samples one in this many new traces, chosen at random. A trace that a client started keeps the
     /// client's sampling decision.
@@ -22,14 +18,13 @@ pub struct TracingSettings<E> {
     pub sample_one_in: NonZeroU32,
 
     /// Sends a span for each sampled request to an OpenTelemetry collector.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub export: Option<E>,
 }
 
 /// Exports spans in batches using OTLP/HTTP with protobuf. If the collector is slow or down, spans are
 /// dropped and requests are not delayed.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[apply(api_object)]
+#[derive(Eq, Hash)]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.tls) || self.url.startsWith('https://')",
     "message": "tls needs an https URL",
@@ -42,17 +37,14 @@ pub struct TraceExportSettings<H, T> {
     /// TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
     /// image).
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde_with(skip_apply)]
     pub tls: Option<T>,
 
     #[serde(flatten)]
     pub headers: H,
 
     /// Value of `service.name` in spans.
-    #[serde(default = "default_service_name")]
+    #[serde_inline_default("sidecar".to_owned())]
     #[schemars(length(min = 1, max = 255))]
     pub service_name: String,
-}
-
-fn default_service_name() -> String {
-    "sidecar".to_owned()
 }

@@ -2,8 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use schemars::{JsonSchema, Schema};
-use serde::{Deserialize, Serialize};
+use schemars::Schema;
 use serde_json::json;
 
 use super::{
@@ -23,8 +22,8 @@ const DEFAULT_MAX_SESSIONS: NonZeroU32 = NonZeroU32::new(16_384).unwrap();
 const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A local address whose UDP datagrams are proxied to backends.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", bound = "")]
+#[apply(api_object)]
+#[serde(bound = "")]
 #[schemars(bound = "", rename = "UdpListener", transform = |schema: &mut Schema| F::require_fields(schema, &["port"]), extend("x-kubernetes-validations" = [schema::no_address_when_intercepting_rule(), schema::service_excludes_hostnames_rule(), json!({
     "rule": "has(self.port) != has(self.service)",
     "message": "port is required, unless service is set, which includes a port",
@@ -38,18 +37,22 @@ const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(60);
     "message": "sites or backends is required unless service or hostnames is set",
     "refusedIf": "none of `backends`, `sites`, `service` and `hostnames` is set",
 }), check_types::rule_rejecting_tcp_only_health_checks()]))]
+#[derive(derive_ctor::ctor)]
 pub struct UdpListener<F: SettingsTypes> {
     /// Name of the listener in logs, metrics and errors.
     #[schemars(length(min = 1, max = 63), transform = F::constrain_name_schema)]
+    #[ctor(into)]
     pub name: String,
 
     #[serde(flatten)]
+    #[ctor(default)]
     pub names: F::Names,
 
     /// IP address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
     /// also serves remote clients.
     #[serde(default = "loopback")]
     #[schemars(transform = F::constrain_ip_address_schema)]
+    #[ctor(expr(loopback()))]
     pub address: ListenAddress,
 
     /// Port to listen on. In a policy, omit it if `service` is set.
@@ -58,32 +61,27 @@ pub struct UdpListener<F: SettingsTypes> {
     pub port: u16,
 
     /// Backend sources, balanced as one set. Defaults to the captured Service or host.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES), transform = schema::atomic_list)]
     pub backends: Vec<F::Backend>,
 
     /// Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
     /// sessions. Set `health` too, so that the sidecar can tell when a site is down.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(min = F::MIN_SITES_AND_ROUTES, max = MAX_SITES),
-        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
-    )]
+    #[schemars(length(min = F::MIN_SITES_AND_ROUTES, max = MAX_SITES), transform = schema::map_list("name"))]
+    #[ctor(default)]
     pub sites: Vec<L4Site<F>>,
 
     /// Active health checks for each backend: a datagram, or a TCP or HTTP check on `port`. Disabled by
     /// default. UDP alone does not reveal whether a server is listening.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub health: Option<F::ServerCheck>,
 
     #[serde(flatten)]
+    #[ctor(default)]
     pub settings: UdpSettings,
 }
 
 /// Load balancing, limit and logging settings of a UDP listener.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, educe::Educe)]
-#[educe(Default)]
-#[serde(rename_all = "camelCase", default)]
+#[apply(api_object_with_defaults)]
 pub struct UdpSettings {
     /// Load balancing algorithm for client sessions. LeastConnections treats each session as a connection.
     #[serde(skip_serializing_if = "is_default")]
@@ -113,25 +111,10 @@ pub struct UdpSettings {
     pub max_sessions: NonZeroU32,
 
     /// Logs one line to standard output when a session ends. Disabled by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub access_log: Option<ConnectionLog>,
 }
 
 impl<F: SettingsTypes> UdpListener<F> {
-    /// Creates a loopback listener with default settings and no health checks.
-    pub fn new(name: impl Into<String>, port: u16, backends: Vec<F::Backend>) -> Self {
-        Self {
-            name: name.into(),
-            names: F::Names::default(),
-            address: loopback(),
-            port,
-            backends,
-            sites: Vec::new(),
-            health: None,
-            settings: UdpSettings::default(),
-        }
-    }
-
     pub fn socket_address(&self) -> Address {
         self.address.with_port(self.port)
     }

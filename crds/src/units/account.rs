@@ -1,7 +1,5 @@
 //! Patterns that match the ServiceAccount of an identity.
 
-use std::str::FromStr;
-
 use super::ValueError;
 use crate::schema;
 
@@ -31,12 +29,8 @@ impl AccountPattern {
     pub fn matches(&self, namespace: &str, name: &str) -> bool {
         self.namespace == namespace && (self.name == WILDCARD || self.name == name)
     }
-}
 
-impl FromStr for AccountPattern {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let is_label = |is_label: &str| {
             !is_label.is_empty()
                 && is_label
@@ -53,8 +47,9 @@ impl FromStr for AccountPattern {
         });
         match parts {
             Some((namespace, name)) => Ok(Self { namespace: namespace.to_owned(), name: name.to_owned() }),
-            None => Err(ValueError::new(
-                format!("{text:?} is not a valid ServiceAccount"),
+            None => Err(ValueError::not(
+                text,
+                "a valid ServiceAccount",
                 "use NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace",
             )),
         }

@@ -3,7 +3,6 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::Path,
-    str::FromStr,
     sync::Arc,
 };
 
@@ -64,18 +63,8 @@ impl Address {
         let overlaps = ip == listener.ip() || listener.ip().is_unspecified() && ip.is_loopback();
         (address.port() == listener.port() && overlaps).then(loop_error)
     }
-}
 
-impl<I: Into<IpAddr>> From<(I, u16)> for Address {
-    fn from(address: (I, u16)) -> Self {
-        Self::Ip(address.into())
-    }
-}
-
-impl FromStr for Address {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if let Some(path) = text.strip_prefix(UNIX_PREFIX) {
             return parse_socket_path(path).map(Self::Unix);
         }
@@ -93,8 +82,9 @@ impl FromStr for Address {
                     let remedy = format!("use {}", SocketAddr::new(ip, 9000));
                     ValueError::new(format!("{text:?} has no port"), remedy)
                 }
-                Err(_) => ValueError::new(
-                    format!("{text:?} is not ip:port"),
+                Err(_) => ValueError::not(
+                    text,
+                    "ip:port",
                     "use 10.9.0.1:9000, [fd00::1]:9000 or unix:/run/app.sock",
                 ),
             }
@@ -106,13 +96,17 @@ impl FromStr for Address {
     }
 }
 
+impl<I: Into<IpAddr>> From<(I, u16)> for Address {
+    fn from(address: (I, u16)) -> Self {
+        Self::Ip(address.into())
+    }
+}
+
 /// Parses the path after `unix:`.
 pub(super) fn parse_socket_path(path: &str) -> Result<Arc<Path>, ValueError> {
     if !path.starts_with('/') || path.ends_with('/') || path.contains(|c: char| c.is_control()) {
-        return Err(ValueError::new(
-            format!("{path:?} is not a valid Unix socket path"),
-            "use an absolute path, as in unix:/run/app.sock",
-        ));
+        let remedy = "use an absolute path, as in unix:/run/app.sock";
+        return Err(ValueError::not(path, "a valid Unix socket path", remedy));
     }
     if path.len() > MAX_SOCKET_PATH_LEN {
         return Err(ValueError::new(

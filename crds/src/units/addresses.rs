@@ -1,8 +1,6 @@
 //! Address patterns with ranges: `10.9.0.{1...4}:9000` expands to four addresses, and
 //! `unix:/run/{1...2}.sock` to two.
 
-use std::str::FromStr;
-
 use schemars::json_schema;
 
 use super::{Address, ValueError};
@@ -34,12 +32,8 @@ impl AddressPattern {
     pub fn check_usable_as_backends(&self, listener: Option<&Address>) -> Option<ValueError> {
         self.addresses.iter().find_map(|address| address.check_usable_as_backend(listener))
     }
-}
 
-impl FromStr for AddressPattern {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let fail = |ValueError { message, remedy }| {
             ValueError::new(format!("{text:?} is not an address: {message}"), remedy)
         };

@@ -1,10 +1,8 @@
 //! Byte sizes in Kubernetes quantity notation: `65536`, `10Mi`, `1.5Gi`.
 
-use std::str::FromStr;
+use serde::Serialize;
 
-use serde::{Deserialize, Deserializer, Serialize};
-
-use super::{Quantity, ValueError, string_or_number::deserialize_string_or_number};
+use super::{Quantity, ValueError};
 use crate::schema;
 
 /// Like the quantity pattern, but rejects the `m` (milli) suffix. Otherwise a user who writes `10m` for 10 MB
@@ -29,28 +27,16 @@ impl ByteSize {
     pub fn bytes(&self) -> u64 {
         u64::try_from(self.0.ceil()).unwrap_or(u64::MAX)
     }
-}
 
-impl FromStr for ByteSize {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let quantity = text.parse().ok().filter(|_| !text.ends_with('m'));
         quantity.map(Self).ok_or_else(|| {
-            ValueError::new(
-                format!("{text:?} is not a size in bytes"),
-                "use a size such as 65536, 512Ki, 10Mi or 5Gi",
-            )
+            ValueError::not(text, "a size in bytes", "use a size such as 65536, 512Ki, 10Mi or 5Gi")
         })
     }
 }
 
-impl<'de> Deserialize<'de> for ByteSize {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserialize_string_or_number(deserializer, "a size in bytes such as 65536, 10Mi or 5Gi")
-    }
-}
-
+read_unit!(ByteSize, "a size in bytes such as 65536, 10Mi or 5Gi");
 unit_schema!(ByteSize, schema::string_or_integer_schema(PATTERN, 24, 0..=999_999_999, None));
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Patterns that match the callers in a mesh's access rules.
 
-use std::str::FromStr;
-
 use super::{AccountPattern, ValueError, account::MAX_ACCOUNT_PATTERN_LEN};
 use crate::schema;
 
@@ -38,22 +36,16 @@ impl CallerPattern {
             Self::Any => None,
         }
     }
-}
 
-impl FromStr for CallerPattern {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let parsed = match text.strip_prefix("./").or((!text.contains('/')).then_some(text)) {
             Some(name) => Some(Self::Local(name.to_owned())).filter(|local| local.resolve("a").is_some()),
             None if text == "*/*" => Some(Self::Any),
             None => text.parse().ok().map(Self::Account),
         };
         parsed.ok_or_else(|| {
-            ValueError::new(
-                format!("{text:?} is not a valid ServiceAccount"),
-                "use NAME or NAMESPACE/NAME, such as shop/web, shop/* for a whole namespace, ./* for the pod's own, or */*",
-            )
+            let remedy = "use NAME or NAMESPACE/NAME, such as shop/web, shop/* for a whole namespace, ./* for the pod's own, or */*";
+            ValueError::not(text, "a valid ServiceAccount", remedy)
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Durations in Gateway API format: `500ms`, `5s`, `1h30m`.
 
-use std::{fmt, str::FromStr, time};
+use std::{fmt, time};
 
 use super::ValueError;
 use crate::schema;
@@ -28,17 +28,11 @@ impl Duration {
     pub const fn as_std(self) -> time::Duration {
         self.0
     }
-}
 
-impl FromStr for Duration {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let fail = || {
-            ValueError::new(
-                format!("{text:?} is not a duration"),
-                "use a duration such as 500ms, 5s or 1h30m (units: h, m, s, ms)",
-            )
+            let remedy = "use a duration such as 500ms, 5s or 1h30m (units: h, m, s, ms)";
+            ValueError::not(text, "a duration", remedy)
         };
         let mut rest = text;
         let mut total = 0u64;
@@ -64,9 +58,7 @@ impl FromStr for Duration {
             total += number * unit_millis;
             rest = &tail[unit_len..];
         }
-        if parts == 0 {
-            return Err(fail());
-        }
+        (parts != 0).ok_or_else(fail)?;
         Ok(Self::from_millis(total))
     }
 }

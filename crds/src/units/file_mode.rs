@@ -1,7 +1,5 @@
 //! File permissions in octal, as for `chmod`: `0644`.
 
-use std::str::FromStr;
-
 use super::ValueError;
 use crate::schema;
 
@@ -19,20 +17,14 @@ impl FileMode {
     pub const fn bits(self) -> u32 {
         self.0 as u32
     }
-}
 
-impl FromStr for FileMode {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let is_well_formed =
             text.len() == 4 && text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit());
         let mode = u16::from_str_radix(text, 8).ok().filter(|mode| is_well_formed && mode & 0o400 != 0);
         mode.map(Self).ok_or_else(|| {
-            ValueError::new(
-                format!("{text:?} is not a valid owner-readable file mode"),
-                "use four octal digits in quotes, as in \"0644\" or \"0640\"",
-            )
+            let remedy = "use four octal digits in quotes, as in \"0644\" or \"0640\"";
+            ValueError::not(text, "a valid owner-readable file mode", remedy)
         })
     }
 }

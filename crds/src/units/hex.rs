@@ -1,7 +1,5 @@
 //! Hex-encoded bytes: `0a1b2c`.
 
-use std::str::FromStr;
-
 use super::ValueError;
 use crate::schema;
 
@@ -19,12 +17,8 @@ impl HexBytes {
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
-}
 
-impl FromStr for HexBytes {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if text.len() > 2 * MAX_BYTES {
             return Err(ValueError::new(
                 format!("the value is longer than {MAX_BYTES} bytes"),
@@ -32,10 +26,7 @@ impl FromStr for HexBytes {
             ));
         }
         hex::decode(text).ok().filter(|bytes| !bytes.is_empty()).map(Self).ok_or_else(|| {
-            ValueError::new(
-                format!("{text:?} is not valid hex"),
-                "use two hexadecimal digits per byte, as in 0a1b",
-            )
+            ValueError::not(text, "valid hex", "use two hexadecimal digits per byte, as in 0a1b")
         })
     }
 }

@@ -3,7 +3,6 @@
 use std::{
     net::{IpAddr, Ipv4Addr},
     path::Path,
-    str::FromStr,
     sync::Arc,
 };
 
@@ -43,27 +42,21 @@ impl ListenAddress {
             Self::Unix(path) => Address::Unix(Arc::clone(path)),
         }
     }
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        match text.strip_prefix(UNIX_PREFIX) {
+            Some(path) => parse_socket_path(path).map(Self::Unix),
+            None => text.parse().map(Self::Ip).map_err(|_| {
+                let remedy = "use an address such as 127.0.0.1 or ::1, or unix:/path for a socket";
+                ValueError::not(text, "an IP address", remedy)
+            }),
+        }
+    }
 }
 
 impl From<[u8; 4]> for ListenAddress {
     fn from(octets: [u8; 4]) -> Self {
         Self::Ip(octets.into())
-    }
-}
-
-impl FromStr for ListenAddress {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        match text.strip_prefix(UNIX_PREFIX) {
-            Some(path) => parse_socket_path(path).map(Self::Unix),
-            None => text.parse().map(Self::Ip).map_err(|_| {
-                ValueError::new(
-                    format!("{text:?} is not an IP address"),
-                    "use an address such as 127.0.0.1 or ::1, or unix:/path for a socket",
-                )
-            }),
-        }
     }
 }
 

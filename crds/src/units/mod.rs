@@ -1,26 +1,7 @@
 //! Validated scalar types. Each is parsed from the string that users write. Each also has a schema pattern,
 //! so that the API server rejects the same input as the parser.
 
-/// Implements `JsonSchema` for a type with an inline schema.
-macro_rules! unit_schema {
-    ($unit:ident, $schema:expr) => {
-        impl schemars::JsonSchema for $unit {
-            fn schema_name() -> std::borrow::Cow<'static, str> {
-                stringify!($unit).into()
-            }
-
-            fn inline_schema() -> bool {
-                true
-            }
-
-            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
-                $schema
-            }
-        }
-    };
-}
-
-/// Implements `Serialize` through `Display`, `Deserialize` through `FromStr`, and optionally `JsonSchema`.
+/// Implements `Serialize` through `Display`, everything that `read_unit` does, and optionally `JsonSchema`.
 macro_rules! text_unit {
     ($unit:ident, $schema:expr) => {
         text_unit!($unit);
@@ -45,18 +26,10 @@ macro_rules! checked_text {
             pub fn as_str(&self) -> &str {
                 &self.0
             }
-        }
 
-        impl std::str::FromStr for $unit {
-            type Err = crate::units::ValueError;
-
-            fn from_str(text: &str) -> Result<Self, Self::Err> {
-                match $is_valid(text) {
-                    true => Ok(Self(text.to_owned())),
-                    false => {
-                        Err(crate::units::ValueError::new(format!("{text:?} is not {}", $what), $remedy))
-                    }
-                }
+            fn parse(text: &str) -> Result<Self, crate::units::ValueError> {
+                let value = $is_valid(text).then(|| Self(text.to_owned()));
+                value.ok_or_else(|| crate::units::ValueError::not(text, $what, $remedy))
             }
         }
 
@@ -70,14 +43,30 @@ macro_rules! checked_text {
     };
 }
 
-/// Implements `Deserialize` through `FromStr`.
+/// Implements `FromStr` and `Deserialize` through the type's `parse` function. With `$expecting`, which describes
+/// the value in type errors, an integer is accepted as well as a string.
 macro_rules! read_unit {
     ($unit:ident) => {
-        impl<'de> serde::Deserialize<'de> for $unit {
-            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                let text = std::borrow::Cow::<'_, str>::deserialize(deserializer)?;
-                text.parse().map_err(serde::de::Error::custom)
+        read_unit!($unit, deserializer => {
+            std::borrow::Cow::<'_, str>::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+        });
+    };
+    ($unit:ident, $expecting:literal) => {
+        read_unit!($unit, deserializer => {
+            crate::units::string_or_number::deserialize_string_or_number(deserializer, $expecting)
+        });
+    };
+    ($unit:ident, $deserializer:ident => $deserialize:block) => {
+        impl std::str::FromStr for $unit {
+            type Err = crate::units::ValueError;
+
+            fn from_str(text: &str) -> Result<Self, Self::Err> {
+                Self::parse(text)
             }
+        }
+
+        impl<'de> serde::Deserialize<'de> for $unit {
+            fn deserialize<D: serde::Deserializer<'de>>($deserializer: D) -> Result<Self, D::Error> $deserialize
         }
     };
 }
@@ -143,5 +132,10 @@ pub struct ValueError {
 impl ValueError {
     pub(crate) fn new(message: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { message: message.into(), remedy: remedy.into() }
+    }
+
+    /// Returns the error that `text` is not `expected`, such as "a duration".
+    pub fn not(text: &str, expected: &str, remedy: impl Into<String>) -> Self {
+        Self::new(format!("{text:?} is not {expected}"), remedy)
     }
 }

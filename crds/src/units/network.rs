@@ -1,6 +1,6 @@
 //! IP networks in CIDR notation: `10.0.0.0/8`, `fd00::/8`, or a single address.
 
-use std::{net::IpAddr, str::FromStr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 
@@ -38,12 +38,8 @@ impl IpNetwork {
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
     }
-}
 
-impl FromStr for IpNetwork {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         // `IpNet`'s own parser would read `010.0.0.0/8` as decimal, which other programs read as octal.
         let parse = || match text.split_once('/') {
             Some((_, prefix)) if prefix.starts_with('+') => None,
@@ -51,10 +47,8 @@ impl FromStr for IpNetwork {
             None => text.parse::<IpAddr>().ok().map(IpNet::from),
         };
         parse().map(Self).ok_or_else(|| {
-            ValueError::new(
-                format!("{text:?} is not an IP network"),
-                "use a CIDR range such as 10.0.0.0/8 or fd00::/8, or a single address",
-            )
+            let remedy = "use a CIDR range such as 10.0.0.0/8 or fd00::/8, or a single address";
+            ValueError::not(text, "an IP network", remedy)
         })
     }
 }

@@ -1,7 +1,5 @@
 //! Percentages, such as `10%`.
 
-use std::str::FromStr;
-
 use super::ValueError;
 use crate::schema;
 
@@ -18,17 +16,13 @@ impl Percent {
     pub const fn percent(self) -> u8 {
         self.0
     }
-}
 
-impl FromStr for Percent {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let digits = text.strip_suffix('%').filter(|digits| digits.starts_with(|c| matches!(c, '1'..='9')));
         let percent = digits.and_then(|digits| digits.parse().ok()).filter(|percent| *percent <= 100);
-        percent.map(Self).ok_or_else(|| {
-            ValueError::new(format!("{text:?} is not a valid percentage"), "use 1% to 100%, such as 10%")
-        })
+        percent
+            .map(Self)
+            .ok_or_else(|| ValueError::not(text, "a valid percentage", "use 1% to 100%, such as 10%"))
     }
 }
 

@@ -1,10 +1,8 @@
 //! The subset of Kubernetes quantities needed for CPU and memory: `50m`, `1`, `0.5`, `128Mi`.
 
-use std::str::FromStr;
+use serde::{Serialize, Serializer};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use super::{ValueError, string_or_number::deserialize_string_or_number};
+use super::ValueError;
 use crate::schema;
 
 const PATTERN: &str = r"^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$";
@@ -15,9 +13,12 @@ const MAX_DECIMALS: usize = 9;
 const MAX_INTEGER_QUANTITY: u64 = 999_999_999_999_999;
 
 /// A CPU or memory quantity. Preserves the original string, so that pods show what the user wrote.
-#[derive(Debug, Clone, derive_more::Display)]
+/// Quantities compare by value, so `1` equals `1000m`.
+#[derive(Debug, Clone, derive_more::Display, educe::Educe)]
+#[educe(PartialEq, Eq)]
 #[display("{text}")]
 pub struct Quantity {
+    #[educe(PartialEq(ignore))]
     text: String,
     thousandths: u128,
 }
@@ -44,15 +45,9 @@ impl Quantity {
     pub fn as_str(&self) -> &str {
         &self.text
     }
-}
 
-impl FromStr for Quantity {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        let fail = || {
-            ValueError::new(format!("{text:?} is not a quantity"), "use a value such as 50m, 1, 128Mi or 1Gi")
-        };
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let fail = || ValueError::not(text, "a quantity", "use a value such as 50m, 1, 128Mi or 1Gi");
         let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
         let (number, suffix) = text.split_at(end);
         let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
@@ -82,27 +77,13 @@ impl FromStr for Quantity {
     }
 }
 
-/// Compares by value, so `1` equals `1000m`.
-impl PartialEq for Quantity {
-    fn eq(&self, other: &Self) -> bool {
-        self.thousandths == other.thousandths
-    }
-}
-
-impl Eq for Quantity {}
-
 impl Serialize for Quantity {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.text)
     }
 }
 
-impl<'de> Deserialize<'de> for Quantity {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserialize_string_or_number(deserializer, "a quantity such as 50m, 1 or 128Mi")
-    }
-}
-
+read_unit!(Quantity, "a quantity such as 50m, 1 or 128Mi");
 unit_schema!(
     Quantity,
     schema::string_or_integer_schema(

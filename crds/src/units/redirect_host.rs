@@ -1,7 +1,5 @@
 //! Hosts that are allowed as browser redirect targets.
 
-use std::str::FromStr;
-
 use super::{HttpUrl, ServerNamePattern, ValueError, patterns::PORT, server_name};
 use crate::schema;
 
@@ -41,22 +39,16 @@ impl RedirectHost {
                 RedirectPort::Any => true,
             }
     }
-}
 
-impl FromStr for RedirectHost {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let (name, port) = match text.split_once(':') {
             None => (text, Some(RedirectPort::SchemeDefault)),
             Some((name, "*")) => (name, Some(RedirectPort::Any)),
             Some((name, digits)) => (name, parse_port(digits).map(RedirectPort::Number)),
         };
         name.parse().ok().zip(port).map(|(name, port)| Self { name, port }).ok_or_else(|| {
-            ValueError::new(
-                format!("{text:?} is not a valid redirect host"),
-                "use a lowercase name such as a.example.com, *.example.com or a.example.com:8443",
-            )
+            let remedy = "use a lowercase name such as a.example.com, *.example.com or a.example.com:8443";
+            ValueError::not(text, "a valid redirect host", remedy)
         })
     }
 }

@@ -1,10 +1,10 @@
 //! Ranges of HTTP status codes: `200`, `200-299`.
 
-use std::{fmt, str::FromStr};
+use std::fmt;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Serialize, Serializer};
 
-use super::{ValueError, string_or_number::deserialize_string_or_number};
+use super::ValueError;
 use crate::schema;
 
 const PATTERN: &str = "^[1-5][0-9]{2}(-[1-5][0-9]{2})?$";
@@ -24,18 +24,9 @@ impl StatusRange {
     pub fn contains(&self, code: u16) -> bool {
         (self.first..=self.last).contains(&code)
     }
-}
 
-impl FromStr for StatusRange {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        let fail = || {
-            ValueError::new(
-                format!("{text:?} is not a status code or range"),
-                "use a form such as 200 or 200-299",
-            )
-        };
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let fail = || ValueError::not(text, "a status code or range", "use a form such as 200 or 200-299");
         let code = |text: &str| {
             let is_three_digits = text.len() == 3 && text.bytes().all(|byte| byte.is_ascii_digit());
             text.parse::<u16>()
@@ -73,12 +64,7 @@ impl Serialize for StatusRange {
     }
 }
 
-impl<'de> Deserialize<'de> for StatusRange {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserialize_string_or_number(deserializer, "a status code such as 200, or a range such as 200-299")
-    }
-}
-
+read_unit!(StatusRange, "a status code such as 200, or a range such as 200-299");
 unit_schema!(
     StatusRange,
     schema::string_or_integer_schema(

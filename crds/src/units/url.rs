@@ -1,6 +1,6 @@
 //! URLs of the HTTP and HTTPS servers that the sidecar itself calls.
 
-use std::{net::IpAddr, str::FromStr};
+use std::net::IpAddr;
 
 use serde::{Serialize, Serializer};
 
@@ -60,17 +60,11 @@ impl HttpUrl {
     pub fn path(&self) -> &str {
         Some(&self.text[self.path_start..]).filter(|path| !path.is_empty()).unwrap_or("/")
     }
-}
 
-impl FromStr for HttpUrl {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         parse_url(text).ok_or_else(|| {
-            ValueError::new(
-                format!("{:?} is not a valid HTTP URL", redact_url(text)),
-                "use a URL such as https://login.example.com/keys, without userinfo or fragment",
-            )
+            let remedy = "use a URL such as https://login.example.com/keys, without userinfo or fragment";
+            ValueError::not(&redact_url(text), "a valid HTTP URL", remedy)
         })
     }
 }

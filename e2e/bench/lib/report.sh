@@ -21,7 +21,7 @@ print_report() {
   echo
   echo "Values are medians, with the range of the rounds in parentheses. A ratio is the sidecar's value divided by the peer's."
   echo "A **tie** means that neither was ahead in every round. A dash means \"not measured.\""
-  # Keys with a colon belong to the Rust program, which has its own tables.
+  # Keys with a colon belong to the Rust program and the first reads, which have their own tables.
   print_table http '!/^(mesh|aged|l4|kv|cache|counts) |:/'
   print_table mesh '/^mesh /'
   print_table aged '/^aged /'
@@ -29,6 +29,7 @@ print_report() {
   print_table kv '/^kv /'
   print_table cache '/^cache /'
   print_table counts '/^counts /'
+  [[ ! -f $WORK/first-reads.md ]] || cat "$WORK/first-reads.md"
   [[ ! -f $WORK/rust.md ]] || cat "$WORK/rust.md"
 }
 

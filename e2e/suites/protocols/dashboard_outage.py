@@ -115,8 +115,8 @@ class Shop:
     def report(self, page: str) -> object:
         site = "primary" if self.pods["db"] else "standby"
         metrics = f"""sidecar_tcp_backend_up{{listener="db",site="{site}",backend="192.0.2.99:80"}} 1
-sidecar_http_cache_requests_total{{listener="s3",result="Miss"}} 1
-sidecar_http_cache_requests_total{{listener="s3",result="Hit"}} {int(time.monotonic())}
+sidecar_http_cache_requests_total{{listener="s3",result="Miss"}} {10**12}
+sidecar_http_cache_requests_total{{listener="s3",result="Hit"}} {10**12 + int(time.monotonic())}
 # EOF
 """
         edge = {"direction": "Outbound", "port": 80, "protocol": "Http", "transport": "Tls", "requests": 600}
@@ -177,6 +177,13 @@ def check_failover(page: Page, shop: Shop) -> None:
     page.expect("#summary", "100% success")
 
 
+def check_cache(page: Page) -> None:
+    """Every recent read is a hit, but only half of those that the row counts."""
+    page.click("#tabs a", "Cache")
+    page.expect_row("Caches", r"web\ts3\t50(\.0)?%")
+    page.expect("#summary", r"50(\.0)?% cache hits")
+
+
 def check_causes(page: Page, url: str, shop: Shop) -> None:
     page.click("#tabs a", "Problems")
     page.expect("[aria-label=Earlier]", "<b>cart</b> is failing. Ended after 2m")
@@ -215,6 +222,7 @@ def main(plugin: str) -> None:
             check_history(page, url, shop)
             check_tap(page, shop)
             check_failover(page, shop)
+            check_cache(page)
             check_causes(page, url, shop)
 
 

@@ -29,7 +29,7 @@ type options struct {
 
 // runComparison runs the generated cases, prints a summary, and returns an error if any read broke the rule.
 func runComparison(arguments []string) error {
-	o, err := parseOptions(arguments)
+	o, err := parseOptions(flag.NewFlagSet("compare", flag.ExitOnError), arguments)
 	if err != nil {
 		return err
 	}
@@ -51,9 +51,8 @@ func runComparison(arguments []string) error {
 	return errors.Join(err, os.RemoveAll(runner.Testbed.Directory))
 }
 
-func parseOptions(arguments []string) (options, error) {
+func parseOptions(flags *flag.FlagSet, arguments []string) (options, error) {
 	var o options
-	flags := flag.NewFlagSet("compare", flag.ExitOnError)
 	flags.StringVar(&o.sidecar, "sidecar", "", "path of the sidecar binary")
 	flags.BoolVar(&o.direct, "direct", false, "call the origin without sidecars, which checks the suite itself")
 	flags.Uint64Var(&o.seed, "seed", 0, "seed of the cases (default random)")
@@ -104,7 +103,7 @@ func (o options) cases() iter.Seq[scenario.Case] {
 		for number, reads := max(1, o.only), 0; reads < o.reads && (o.only == 0 || number == o.only); number++ {
 			c := scenario.Generate(o.seed, number)
 			reads += len(c.Reads)
-			for i := 0; i < o.repeat && o.selects(c); i++ {
+			for i := 0; i < o.repeat && o.selects(c, c.Reads); i++ {
 				if !yield(c) {
 					return
 				}
@@ -113,9 +112,9 @@ func (o options) cases() iter.Seq[scenario.Case] {
 	}
 }
 
-func (o options) selects(c scenario.Case) bool {
+func (o options) selects(description ...any) bool {
 	for word := range strings.FieldsSeq(o.match) {
-		if word, excluded := strings.CutPrefix(word, "-"); strings.Contains(fmt.Sprint(c, c.Reads), word) == excluded {
+		if word, excluded := strings.CutPrefix(word, "-"); strings.Contains(fmt.Sprint(description...), word) == excluded {
 			return false
 		}
 	}

@@ -47,8 +47,8 @@ fn group_policy() -> Value {
     policy("cached", &[listener])
 }
 
-/// Starts pods with an account of their name, which read all shards at once. Returns them when they have finished.
-async fn run_readers(ns: &Namespace, name: &str, replicas: u32) -> Result<Vec<Pod>> {
+/// Returns pods that read all shards at once.
+fn readers(name: &str, replicas: u32) -> Value {
     let script = format!(
         "result=done
 for number in $(seq {SHARDS}); do
@@ -58,8 +58,16 @@ done
 echo $result
 exec sleep 3600"
     );
-    let readers = deployment(name, replicas, pod_spec(&[shell_container("app", &script)]));
-    ns.apply(&with_account(name, with_injection_enabled(readers))).await?;
+    with_injection_enabled(deployment(name, replicas, pod_spec(&[shell_container("app", &script)])))
+}
+
+/// Starts readers with an account of their name, and returns them when they have finished.
+async fn run_readers(ns: &Namespace, name: &str, replicas: u32) -> Result<Vec<Pod>> {
+    ns.apply(&with_account(name, readers(name, replicas))).await?;
+    wait_for_readers(ns, name).await
+}
+
+async fn wait_for_readers(ns: &Namespace, name: &str) -> Result<Vec<Pod>> {
     let pods = ns.wait_for_rollout(name).await?;
     for pod in &pods {
         let output = eventually(READ_TIMEOUT, "the reader finishes", async || {
@@ -91,6 +99,27 @@ async fn eight_pods_start_together_and_download_one_copy() -> Result<()> {
         let downloaded = copies(ns, &pods, "sidecar_http_received_bytes_total").await?;
         println!("the origin sent {downloaded:.2} copies");
         ensure!(downloaded <= 1.3, "the origin sent {downloaded} copies");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn cached_bytes_stay_in_their_zone() -> Result<()> {
+    with_namespace("cache-group-zones", async |ns| {
+        ns.apply(&[service("origin"), origin()]).await?;
+        let mut policy = group_policy();
+        policy["spec"]["http"][0]["cache"]["zones"] = json!("Separate");
+        ns.apply_policy(&policy).await?;
+        ns.wait_for_rollout("origin").await?;
+        for (name, zone) in [("first", "a"), ("second", "b"), ("third", "c"), ("neighbor", "a")] {
+            let mut readers = readers(name, 1);
+            readers["spec"]["template"]["metadata"]["labels"]["topology.kubernetes.io/zone"] = json!(zone);
+            ns.apply(&with_account("model", readers)).await?;
+            let pods = wait_for_readers(ns, name).await?;
+            let shared = copies(ns, &pods, "sidecar_http_cache_group_received_bytes_total").await?;
+            ensure!((shared > 0.0) == (name == "neighbor"), "{name} got {shared} copies from other pods");
+        }
         Ok(())
     })
     .await

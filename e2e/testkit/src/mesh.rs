@@ -91,7 +91,7 @@ impl TestMesh {
         let tunnel = SocketAddr::new(ip, self.tunnel_port).to_string();
         let files = ["run", "--config", file.to_str().unwrap(), "--state-dir", &state];
         let arguments =
-            [&files[..], &["--mesh", capture.as_str(), "--mesh-address", &tunnel], &self.arguments].concat();
+            [&files[..], &["--mesh", capture.name(), "--mesh-address", &tunnel], &self.arguments].concat();
         let wrapper: Vec<&str> = self.wrapper.iter().map(String::as_str).collect();
         Sidecar::spawn_with_wrapper(&wrapper, directory, free_address(), free_address(), &arguments, env_vars)
     }

@@ -103,7 +103,17 @@ impl Sidecar {
 
     /// Starts `sidecar ARGUMENTS...`. The subcommand must have an admin port.
     pub fn start_subcommand(arguments: &[&str]) -> Self {
-        Self::spawn(tempfile::tempdir().unwrap(), free_address(), free_address(), arguments)
+        Self::start_subcommand_with_env(arguments, &[])
+    }
+
+    pub fn start_subcommand_with_env(arguments: &[&str], env_vars: &[(&str, &str)]) -> Self {
+        Self::spawn_with_env(
+            tempfile::tempdir().unwrap(),
+            free_address(),
+            free_address(),
+            arguments,
+            env_vars,
+        )
     }
 
     fn spawn_with_config_file(

@@ -44,7 +44,7 @@ pub(super) async fn publish(
     client: &Client,
     configuration: &MutatingWebhookConfiguration,
     bundle: &str,
-) -> Result<(), kube::Error> {
+) -> kube::Result<()> {
     let names = configuration.webhooks.iter().flatten().map(|webhook| webhook.name.as_str()).collect();
     apply(client, configuration, names, bundle).await
 }
@@ -54,7 +54,7 @@ pub(super) async fn publish_for_policies(
     client: &Client,
     configuration: &ValidatingWebhookConfiguration,
     bundle: &str,
-) -> Result<(), kube::Error> {
+) -> kube::Result<()> {
     let webhooks = configuration.webhooks.as_deref().unwrap_or_default();
     let is_current = |actual: &ByteString| actual.0 == bundle.as_bytes();
     if webhooks.iter().all(|webhook| webhook.client_config.ca_bundle.as_ref().is_some_and(is_current)) {
@@ -64,12 +64,7 @@ pub(super) async fn publish_for_policies(
     apply(client, configuration, names, bundle).await
 }
 
-async fn apply<K>(
-    client: &Client,
-    configuration: &K,
-    names: Vec<&str>,
-    bundle: &str,
-) -> Result<(), kube::Error>
+async fn apply<K>(client: &Client, configuration: &K, names: Vec<&str>, bundle: &str) -> kube::Result<()>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 
-use super::pair::{self, CertError, CertKeyPair, ValidityPeriod};
+use super::pair::{self, CertError, CertKeyPair, Result, ValidityPeriod};
 
 pub(super) const CA_CERT: &str = "ca.crt";
 pub(super) const CA_KEY: &str = "ca.key";
@@ -40,18 +40,13 @@ pub(crate) struct RetiredCa {
 
 impl CaSet {
     /// Generates an initial CA whose common name starts with `name_prefix`.
-    pub(crate) fn generate(name_prefix: &str, lifetime_secs: i64, now: i64) -> Result<Self, CertError> {
+    pub(crate) fn generate(name_prefix: &str, lifetime_secs: i64, now: i64) -> Result<Self> {
         let current = CertKeyPair::generate_ca(name_prefix, ValidityPeriod::starting_at(now, lifetime_secs))?;
         Ok(Self { current, next: None, old: None })
     }
 
     /// Returns a copy with a newly generated next CA, which does not sign yet.
-    pub(crate) fn with_next(
-        &self,
-        name_prefix: &str,
-        lifetime_secs: i64,
-        now: i64,
-    ) -> Result<Self, CertError> {
+    pub(crate) fn with_next(&self, name_prefix: &str, lifetime_secs: i64, now: i64) -> Result<Self> {
         let next = CertKeyPair::generate_ca(name_prefix, ValidityPeriod::starting_at(now, lifetime_secs))?;
         Ok(Self { next: Some(next), ..self.clone() })
     }
@@ -90,7 +85,7 @@ impl CaSet {
         data.into_iter().map(|(name, text)| (name.to_owned(), ByteString(text.into_bytes()))).collect()
     }
 
-    pub(crate) fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self, CertError> {
+    pub(crate) fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self> {
         let next = data
             .contains_key(NEXT_CA_CERT)
             .then(|| CertKeyPair::from_secret_data(data, NEXT_CA_CERT, NEXT_CA_KEY));
@@ -103,7 +98,7 @@ impl CaSet {
 impl RetiredCa {
     /// Parses the retired CA. If the Secret has no retirement time, uses the certificate's `not_before`. Only
     /// webhook Secrets from earlier releases lack that time, and webhook rotation does not depend on it.
-    fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self, CertError> {
+    fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self> {
         let certificate = pair::secret_entry(data, OLD_CA_CERT)?;
         let window = pair::parse_validity(&certificate).ok_or(CertError::InvalidPem(OLD_CA_CERT))?;
         let mut retired_at = window.not_before;

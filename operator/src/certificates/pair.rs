@@ -35,6 +35,8 @@ pub enum CertError {
     LeafLifetimeTooLong { leaf: i64, authority: i64 },
 }
 
+pub(super) type Result<T, E = CertError> = std::result::Result<T, E>;
+
 /// The reason a user-supplied CA cannot be used for signing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ExternalCaError {
@@ -91,7 +93,7 @@ pub(crate) struct CertKeyPair {
 
 impl CertKeyPair {
     /// Generates a self-signed CA that can sign only leaves. Its common name starts with `name_prefix`.
-    pub(crate) fn generate_ca(name_prefix: &str, validity: ValidityPeriod) -> Result<Self, CertError> {
+    pub(crate) fn generate_ca(name_prefix: &str, validity: ValidityPeriod) -> Result<Self> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut parameters = base_cert_params(validity);
         // CAs that are trusted at the same time need distinct names, or a verifier may pick the wrong one.
@@ -112,9 +114,7 @@ impl CertKeyPair {
         let certificate = format!("{}\n", certificate[..end].trim_start());
         let public = parse_public_key(&certificate).ok_or(ExternalCaError::InvalidCertificate)?;
         let key = KeyPair::from_pem(key).map_err(|_| ExternalCaError::InvalidKey)?;
-        if public != key.subject_public_key_info() {
-            return Err(ExternalCaError::KeyMismatch);
-        }
+        (public == key.subject_public_key_info()).ok_or(ExternalCaError::KeyMismatch)?;
         if with_parsed_cert(&certificate, |certificate| certificate.is_ca()) != Some(true) {
             return Err(ExternalCaError::NotCa);
         }
@@ -128,11 +128,7 @@ impl CertKeyPair {
     }
 
     /// Issues a server certificate from this CA. It expires no later than the CA.
-    pub(crate) fn issue_server_cert(
-        &self,
-        names: &[String],
-        validity: ValidityPeriod,
-    ) -> Result<Self, CertError> {
+    pub(crate) fn issue_server_cert(&self, names: &[String], validity: ValidityPeriod) -> Result<Self> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let not_after = validity.not_after.min(self.validity.not_after);
         let mut parameters = base_cert_params(ValidityPeriod { not_after, ..validity });
@@ -148,7 +144,7 @@ impl CertKeyPair {
     }
 
     /// Returns an [`Issuer`] that signs with this CA.
-    pub(crate) fn issuer(&self) -> Result<Issuer<'static, KeyPair>, CertError> {
+    pub(crate) fn issuer(&self) -> Result<Issuer<'static, KeyPair>> {
         Ok(Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?)
     }
 
@@ -157,14 +153,13 @@ impl CertKeyPair {
         data: &BTreeMap<String, ByteString>,
         name: &'static str,
         key: &'static str,
-    ) -> Result<Self, CertError> {
+    ) -> Result<Self> {
         let certificate = secret_entry(data, name)?;
         let key_pem = secret_entry(data, key)?;
         let pair = KeyPair::from_pem(&key_pem).map_err(|_| CertError::InvalidPem(key))?;
         let public = parse_public_key(&certificate).ok_or(CertError::InvalidPem(name))?;
-        if public != pair.subject_public_key_info() {
-            return Err(CertError::KeyMismatch { key, certificate: name });
-        }
+        (public == pair.subject_public_key_info())
+            .ok_or(CertError::KeyMismatch { key, certificate: name })?;
         Self::from_pem(certificate, &pair).ok_or(CertError::InvalidPem(name))
     }
 
@@ -206,10 +201,7 @@ fn validity_of(certificate: &X509Certificate<'_>) -> ValidityPeriod {
 }
 
 /// Returns an entry of a Secret's data as a string.
-pub(super) fn secret_entry(
-    data: &BTreeMap<String, ByteString>,
-    name: &'static str,
-) -> Result<String, CertError> {
+pub(super) fn secret_entry(data: &BTreeMap<String, ByteString>, name: &'static str) -> Result<String> {
     let bytes = data.get(name).ok_or(CertError::Missing(name))?;
     String::from_utf8(bytes.0.clone()).map_err(|_| CertError::InvalidPem(name))
 }

@@ -23,7 +23,7 @@ pub(super) async fn all_replicas_serve_cert_signed_by(
     client: &Client,
     names: &WebhookObjectNames,
     ca_pem: &str,
-) -> Result<bool, kube::Error> {
+) -> kube::Result<bool> {
     let selector =
         ListParams::default().labels(&format!("kubernetes.io/service-name={}", names.service_name));
     let slices = Api::<EndpointSlice>::namespaced(client.clone(), &names.namespace).list(&selector).await?;

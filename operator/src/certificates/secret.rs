@@ -14,7 +14,7 @@ use kube::{Api, Client, api::PostParams};
 use operator_diagnosis::errors::format_error_chain;
 use tracing::warn;
 
-use super::pair::CertError;
+use super::pair::{CertError, Result};
 
 /// Field manager for the operator's Secrets.
 const FIELD_MANAGER: &str = "sidecar-operator";
@@ -32,7 +32,7 @@ impl SecretStore {
         Self { api: Api::namespaced(client, namespace), name: name.to_owned(), owner }
     }
 
-    pub(crate) async fn read(&self) -> Result<Option<Secret>, kube::Error> {
+    pub(crate) async fn read(&self) -> kube::Result<Option<Secret>> {
         self.api.get_opt(&self.name).await
     }
 
@@ -41,7 +41,7 @@ impl SecretStore {
     pub(crate) fn parse<T>(
         &self,
         secret: Option<&Secret>,
-        parse: impl FnOnce(&BTreeMap<String, ByteString>) -> Result<T, CertError>,
+        parse: impl FnOnce(&BTreeMap<String, ByteString>) -> Result<T>,
     ) -> Option<T> {
         let parsed = parse(secret?.data.as_ref()?);
         let report = |error: &CertError| {
@@ -55,7 +55,7 @@ impl SecretStore {
         &self,
         existing: Option<Secret>,
         data: BTreeMap<String, ByteString>,
-    ) -> Result<(), kube::Error> {
+    ) -> kube::Result<()> {
         let parameters =
             PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
         if let Some(mut secret) = existing {

@@ -7,7 +7,7 @@ use k8s_openapi::ByteString;
 
 use super::{
     ca_set::CaSet,
-    pair::{CertError, CertKeyPair, ValidityPeriod},
+    pair::{CertError, CertKeyPair, Result, ValidityPeriod},
 };
 
 pub(super) const LEAF_CERT: &str = "tls.crt";
@@ -26,13 +26,11 @@ pub struct WebhookCertLifetimes {
 impl WebhookCertLifetimes {
     /// Fails if the leaf lifetime exceeds a third of the CA's. A CA is rotated after two thirds of its
     /// lifetime, and its last leaf must expire within the remaining third.
-    pub fn new(ca: std::time::Duration, leaf: std::time::Duration) -> Result<Self, CertError> {
+    pub fn new(ca: std::time::Duration, leaf: std::time::Duration) -> Result<Self> {
         let seconds = |duration: std::time::Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
         let ca = seconds(ca);
         let leaf = seconds(leaf);
-        if leaf > ca / 3 {
-            return Err(CertError::LeafLifetimeTooLong { leaf, authority: ca });
-        }
+        (leaf <= ca / 3).ok_or(CertError::LeafLifetimeTooLong { leaf, authority: ca })?;
         Ok(Self { ca_secs: ca, leaf_secs: leaf })
     }
 }
@@ -47,17 +45,13 @@ pub(crate) struct WebhookCerts {
 
 impl WebhookCerts {
     /// Generates a new CA and a leaf signed by it.
-    pub(crate) fn generate(
-        names: &[String],
-        lifetimes: WebhookCertLifetimes,
-        now: i64,
-    ) -> Result<Self, CertError> {
+    pub(crate) fn generate(names: &[String], lifetimes: WebhookCertLifetimes, now: i64) -> Result<Self> {
         let cas = CaSet::generate(CA_NAME_PREFIX, lifetimes.ca_secs, now)?;
         Self::issue_leaf(cas, names, lifetimes, now)
     }
 
     /// Returns a copy with a newly generated next CA, which does not sign yet.
-    pub(crate) fn with_next_ca(&self, lifetimes: WebhookCertLifetimes, now: i64) -> Result<Self, CertError> {
+    pub(crate) fn with_next_ca(&self, lifetimes: WebhookCertLifetimes, now: i64) -> Result<Self> {
         let cas = self.cas.with_next(CA_NAME_PREFIX, lifetimes.ca_secs, now)?;
         Ok(Self { cas, leaf: self.leaf.clone() })
     }
@@ -68,7 +62,7 @@ impl WebhookCerts {
         names: &[String],
         lifetimes: WebhookCertLifetimes,
         now: i64,
-    ) -> Result<Self, CertError> {
+    ) -> Result<Self> {
         Self::issue_leaf(self.cas.clone(), names, lifetimes, now)
     }
 
@@ -79,7 +73,7 @@ impl WebhookCerts {
         names: &[String],
         lifetimes: WebhookCertLifetimes,
         now: i64,
-    ) -> Result<Self, CertError> {
+    ) -> Result<Self> {
         Self::issue_leaf(self.cas.promote_next(now), names, lifetimes, now)
     }
 
@@ -100,19 +94,14 @@ impl WebhookCerts {
         data
     }
 
-    pub(crate) fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self, CertError> {
+    pub(crate) fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self> {
         Ok(Self {
             cas: CaSet::from_secret_data(data)?,
             leaf: CertKeyPair::from_secret_data(data, LEAF_CERT, LEAF_KEY)?,
         })
     }
 
-    fn issue_leaf(
-        cas: CaSet,
-        names: &[String],
-        lifetimes: WebhookCertLifetimes,
-        now: i64,
-    ) -> Result<Self, CertError> {
+    fn issue_leaf(cas: CaSet, names: &[String], lifetimes: WebhookCertLifetimes, now: i64) -> Result<Self> {
         let leaf =
             cas.current.issue_server_cert(names, ValidityPeriod::starting_at(now, lifetimes.leaf_secs))?;
         Ok(Self { cas, leaf })

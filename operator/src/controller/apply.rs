@@ -61,8 +61,10 @@ pub(super) enum ApplyOutcome {
 }
 
 /// Applies and deletes the objects that the operator manages.
+#[derive(derive_ctor::ctor)]
 pub(super) struct Applier {
     client: Client,
+    #[ctor(default)]
     last_applied: Mutex<HashMap<(OwnedKind, ObjectKey), LastObjectWrite>>,
 }
 
@@ -77,10 +79,6 @@ struct LastObjectWrite {
 }
 
 impl Applier {
-    pub(super) fn new(client: Client) -> Self {
-        Self { client, last_applied: Mutex::default() }
-    }
-
     /// Brings one object of a policy to its desired state.
     pub(super) async fn apply(
         &self,
@@ -177,7 +175,7 @@ impl Applier {
         }
     }
 
-    async fn delete_object<K>(&self, key: &ObjectKey, uid: &str) -> Result<(), kube::Error>
+    async fn delete_object<K>(&self, key: &ObjectKey, uid: &str) -> kube::Result<()>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
     {

@@ -23,10 +23,12 @@ use super::{
     },
 };
 
+#[derive(derive_ctor::ctor)]
 pub(super) struct ConfigWriter {
     client: Client,
     index: Arc<Index>,
     context: PlanContext,
+    #[ctor(default)]
     states: Mutex<HashMap<ObjectKey, ConfigState>>,
 }
 
@@ -54,17 +56,13 @@ pub(super) struct ConfigWrite {
 }
 
 impl ConfigWriter {
-    pub(super) fn new(client: Client, index: Arc<Index>, context: PlanContext) -> Self {
-        Self { client, index, context, states: Mutex::default() }
-    }
-
     /// Writes as much of the configuration of `key` as possible. Returns `None` if there is nothing to plan,
     /// and fails if the stored ConfigMap is needed but cannot be read.
     pub(super) async fn write(
         &self,
         key: &ObjectKey,
         applier: &Applier,
-    ) -> Result<Option<ConfigWrite>, kube::Error> {
+    ) -> kube::Result<Option<ConfigWrite>> {
         let lock = Arc::clone(&self.states.lock().entry(key.clone()).or_default().write_lock);
         let _guard = lock.lock().await;
         let Some(policy) = self.index.policy(key) else { return Ok(None) };
@@ -94,7 +92,7 @@ impl ConfigWriter {
 
     /// Computes the desired objects and conditions. Returns `None` for a combination that lacks both a policy
     /// and a ConfigMap.
-    async fn plan(&self, policy: &PolicyInfo) -> Result<Option<ReconcilePlan>, kube::Error> {
+    async fn plan(&self, policy: &PolicyInfo) -> kube::Result<Option<ReconcilePlan>> {
         if policy.has_all_source_policies() {
             let plan = plan::plan(policy, &self.index, &self.context, None);
             if !plan.needs_applied_config {
@@ -112,11 +110,7 @@ impl ConfigWriter {
     }
 
     /// Writes the most complete fallback that the API server accepts.
-    async fn write_fallback(
-        &self,
-        write: &mut ConfigWrite,
-        applier: &Applier,
-    ) -> Result<AppliedPart, kube::Error> {
+    async fn write_fallback(&self, write: &mut ConfigWrite, applier: &Applier) -> kube::Result<AppliedPart> {
         let ConfigWrite { policy, plan, result } = write;
         if policy.combined_sources.is_none() && self.index.mesh_policies(&policy.key).is_empty() {
             return Ok(AppliedPart::Nothing);

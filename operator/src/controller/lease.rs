@@ -107,7 +107,7 @@ impl LeaderElector {
         }
     }
 
-    async fn ensure_lease_exists(&self, client: &Client) -> Result<(), kube::Error> {
+    async fn ensure_lease_exists(&self, client: &Client) -> kube::Result<()> {
         let lease = Lease {
             metadata: ObjectMeta {
                 name: Some(self.lease_name.clone()),

@@ -15,7 +15,7 @@ use operator_injection::index::{ObjectKey, PodInfo, UNFINISHED_PODS_SELECTOR, de
 const PAGE_SIZE: u32 = 500;
 
 /// Returns `true` if any unfinished pod was injected with this policy.
-pub(super) async fn is_policy_in_use(client: &Client, policy: &ObjectKey) -> Result<bool, kube::Error> {
+pub(super) async fn is_policy_in_use(client: &Client, policy: &ObjectKey) -> kube::Result<bool> {
     let api = Api::<Pod>::namespaced(client.clone(), &policy.namespace);
     let mut params = ListParams::default().fields(UNFINISHED_PODS_SELECTOR).limit(PAGE_SIZE);
     loop {
@@ -40,7 +40,7 @@ pub(super) async fn fetch_pod_ips(
     client: &Client,
     policy: &ObjectKey,
     group_label: Option<String>,
-) -> Result<(HashMap<String, IpAddr>, HashMap<String, PodState>), kube::Error> {
+) -> kube::Result<(HashMap<String, IpAddr>, HashMap<String, PodState>)> {
     let api = Api::<Pod>::namespaced(client.clone(), &policy.namespace);
     let unfinished = ListParams::default().fields(UNFINISHED_PODS_SELECTOR);
     let params = match group_label {
@@ -77,10 +77,7 @@ pub(crate) fn is_pod_address(address: IpAddr) -> bool {
 }
 
 /// Reads the ConfigMap with the policy's last applied configuration.
-pub(super) async fn fetch_config_map(
-    client: &Client,
-    policy: &ObjectKey,
-) -> Result<Option<ConfigMap>, kube::Error> {
+pub(super) async fn fetch_config_map(client: &Client, policy: &ObjectKey) -> kube::Result<Option<ConfigMap>> {
     let api = Api::<ConfigMap>::namespaced(client.clone(), &policy.namespace);
     api.get_opt(&names::policy_object_name(&policy.name)).await
 }

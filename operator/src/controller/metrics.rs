@@ -65,7 +65,10 @@ fn has_condition(status: &SidecarPolicyStatus, type_: &str, predicate: fn(&Condi
 
 /// Collects metrics for all policies. Only the leader exports them, because every replica would report the
 /// same values.
+#[derive(educe::Educe)]
+#[educe(Debug)]
 struct PolicyStatusCollector {
+    #[educe(Debug(ignore))]
     index: Arc<Index>,
     leader_gauge: Gauge,
 }
@@ -94,15 +97,6 @@ impl PolicyStatusCollector {
             .chain(cluster_scoped)
             .filter_map(|(key, policy)| Some((key, policy?.status.clone()?)))
             .collect()
-    }
-}
-
-impl fmt::Debug for PolicyStatusCollector {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_struct("PolicyStatusCollector")
-            .field("leading", &self.leader_gauge)
-            .finish_non_exhaustive()
     }
 }
 

@@ -87,7 +87,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, field::display, info, warn};
 
 use queue::{Job, JobQueue};
-use reconcile::{ReconcileError, RequeueAction};
+use reconcile::{JobResult, ReconcileError};
 use sweep::GarbageCollector;
 
 /// Field manager for the controller's server-side apply requests.
@@ -189,9 +189,7 @@ async fn run_as_leader(reconciler: &Arc<Reconciler>) {
                     jobs.schedule(Job::Diagnose(key.namespace.clone()), DIAGNOSIS_DELAY);
                 }
                 match result {
-                    Ok(action) => {
-                        failures.remove(&job);
-                        if let RequeueAction::Requeue(delay) = action {
+                    Ok(requeue) => { failures.remove(&job); if let Some(delay) = requeue {
                             jobs.schedule(job, delay);
                         }
                     }
@@ -233,7 +231,7 @@ async fn run_as_leader(reconciler: &Arc<Reconciler>) {
 struct CompletedJob {
     job: Job,
     /// The job's outcome. On success, it says when to run the job again.
-    result: Result<RequeueAction, ReconcileError>,
+    result: JobResult,
     elapsed: Duration,
 }
 

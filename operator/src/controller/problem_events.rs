@@ -78,11 +78,7 @@ impl ProblemEvents {
     }
 
     /// Diagnoses a namespace, and publishes what has changed. Returns when to do so again.
-    pub(super) async fn update(
-        &self,
-        namespace: &str,
-        index: &Index,
-    ) -> Result<Option<Duration>, kube::Error> {
+    pub(super) async fn update(&self, namespace: &str, index: &Index) -> kube::Result<Option<Duration>> {
         let (survey, owners) = self.survey(namespace, index).await?;
         let now = Timestamp::now();
         let problems =
@@ -108,7 +104,7 @@ impl ProblemEvents {
         Ok(is_active.then_some(POLL_INTERVAL))
     }
 
-    async fn survey(&self, namespace: &str, index: &Index) -> Result<(MeshSurvey, Owners), kube::Error> {
+    async fn survey(&self, namespace: &str, index: &Index) -> kube::Result<(MeshSurvey, Owners)> {
         let mut survey = MeshSurvey::default();
         let mut owners = Owners::new();
         let add_pod = |pod: Pod| {
@@ -238,7 +234,8 @@ mod tests {
 
     fn problem(code: Code, name: &str, failed_calls: u64) -> Problem {
         let peer = |name: &str| Peer { namespace: "shop".to_owned(), name: name.to_owned(), account: None };
-        let mut problem = Problem::new(code, &peer(name), format!("{failed_calls} failed"), "repair it");
+        let mut problem =
+            Problem::new(code, &peer(name), format!("{failed_calls} failed in the last minute"), "repair it");
         (problem.workloads, problem.failed_calls) = ([peer("deploy/web")].into(), failed_calls);
         problem
     }
@@ -256,12 +253,15 @@ mod tests {
     fn problem_starts_once_and_ends_with_its_worst_minute() {
         let log = &mut ProblemLog::default();
         let failing = |count| [problem(Code::ServerErrors, "svc/cart", count)];
-        assert_eq!(update(log, 0, &failing(3)), ["ServerErrors: cart is failing. 3 failed. Fix: Repair it."]);
+        assert_eq!(
+            update(log, 0, &failing(3)),
+            ["ServerErrors: cart is failing. 3 failed within a minute. Fix: Repair it."]
+        );
         assert!(update(log, 1, &failing(9)).is_empty() && update(log, 2, &failing(1)).is_empty());
         assert!(update(log, 3, &[problem(Code::NoReport, "deploy/web", 0)]).is_empty(), "silence is no end");
         assert_eq!(
             update(log, 4, &[]),
-            ["ProblemEnded: cart is failing. Ended after 4m. 9 failed. Fix: Repair it."]
+            ["ProblemEnded: cart is failing. Ended after 4m. 9 failed within a minute. Fix: Repair it."]
         );
     }
 

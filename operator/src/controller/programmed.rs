@@ -7,6 +7,7 @@ use crds::{
         conditions::{IMPAIRED_REASON, UNREACHABLE_REASON},
     },
 };
+use itertools::Itertools;
 use operator_injection::{
     index::{ConfigSyncState, Index, ObjectKey, SidecarReports, SidecarSyncStatus},
     sidecar_report::DesiredConfig,
@@ -22,11 +23,8 @@ pub(super) fn programmed_condition(
     desired: &DesiredConfig,
 ) -> ConditionUpdate {
     if sidecar_count == 0 {
-        return ConditionUpdate::new(
-            ConditionStatus::True,
-            NO_SIDECARS_REASON,
-            "no sidecar uses this policy",
-        );
+        let message = "no sidecar uses this policy";
+        return ConditionUpdate::new(ConditionStatus::True, NO_SIDECARS_REASON, message);
     }
     let Some(reports) = reports.filter(|reports| reports.desired == *desired) else {
         let message = "the configuration was written; polling the sidecars to confirm that they run it";
@@ -55,11 +53,8 @@ pub(super) fn programmed_condition(
         return ConditionUpdate::new(ConditionStatus::False, "Behind", message);
     }
     if !reports.propagation_complete {
-        return ConditionUpdate::new(
-            ConditionStatus::Unknown,
-            PENDING_REASON,
-            "the configuration is propagating to the sidecars",
-        );
+        let message = "the configuration is propagating to the sidecars";
+        return ConditionUpdate::new(ConditionStatus::Unknown, PENDING_REASON, message);
     }
     let unresponsive = pod_messages(reports, |status| {
         (status.state == ConfigSyncState::Unresponsive).then_some(match status.problem {
@@ -126,10 +121,7 @@ fn pod_messages<'a>(
     message_for: impl Fn(&'a SidecarSyncStatus) -> Option<&'a str>,
 ) -> Vec<(&'a str, &'a str)> {
     let status = reports.by_pod.values();
-    let mut pods: Vec<(&str, &str)> =
-        status.filter_map(|status| Some((status.pod.as_str(), message_for(status)?))).collect();
-    pods.sort_unstable();
-    pods
+    status.filter_map(|status| Some((status.pod.as_str(), message_for(status)?))).sorted().collect()
 }
 
 /// Returns the Programmed condition of a policy that sidecars run only in addition to their main policy.

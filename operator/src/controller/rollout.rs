@@ -38,23 +38,21 @@ const POD_FIELD_SELECTOR: &str = "status.phase!=Failed";
 const WATCH_TIMEOUT_SECS: u32 = 1;
 
 /// Advances image rollouts. Only the leader uses it.
+#[derive(derive_ctor::ctor)]
 pub(super) struct RolloutManager {
     client: Client,
     /// The `resourceVersion` of each policy's last pod list.
+    #[ctor(default)]
     resource_versions: Mutex<HashMap<ObjectKey, String>>,
 }
 
 impl RolloutManager {
-    pub(super) fn new(client: Client) -> Self {
-        Self { client, resource_versions: Mutex::default() }
-    }
-
     /// Advances a policy's rollout. Returns the requeue delay, if any.
     pub(super) async fn advance_rollout(
         &self,
         info: &PolicyInfo,
         settings: &InjectSettings,
-    ) -> Result<Option<Duration>, kube::Error> {
+    ) -> kube::Result<Option<Duration>> {
         let Ok(policy) = &info.policy else { return Ok(None) };
         let previous = info.status().and_then(|status| status.rollout.as_ref());
         let Some(rollout) = &policy.spec.injection.rollout else {
@@ -100,7 +98,7 @@ impl RolloutManager {
         info: &PolicyInfo,
         image: &str,
         now: Timestamp,
-    ) -> Result<Vec<CanaryPodState>, kube::Error> {
+    ) -> kube::Result<Vec<CanaryPodState>> {
         let api = match names::strip_cluster_prefix(&info.key.name) {
             Some(_) => Api::<Pod>::all(self.client.clone()),
             None => Api::<Pod>::namespaced(self.client.clone(), &info.key.namespace),
@@ -115,10 +113,8 @@ impl RolloutManager {
             let page = api.list(&params).await?;
             canaries.extend(page.items.iter().filter_map(|pod| CanaryPodState::from_pod(pod, image, now)));
             version = page.metadata.resource_version.or(version);
-            match page.metadata.continue_.filter(|token| !token.is_empty()) {
-                Some(token) => params.continue_token = Some(token),
-                None => break,
-            }
+            let Some(token) = page.metadata.continue_.filter(|token| !token.is_empty()) else { break };
+            params.continue_token = Some(token);
         }
         let last_version = self.resource_versions.lock().get(&info.key).cloned();
         if let Some(last_version) = last_version {
@@ -194,7 +190,7 @@ async fn replay_canary_events(
     version: &str,
     image: &str,
     now: Timestamp,
-) -> Result<Vec<CanaryPodState>, kube::Error> {
+) -> kube::Result<Vec<CanaryPodState>> {
     let params =
         WatchParams::default().labels(label_selector).fields(POD_FIELD_SELECTOR).timeout(WATCH_TIMEOUT_SECS);
     let mut events = pin!(api.watch(&params, version).await?);

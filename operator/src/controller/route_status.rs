@@ -4,6 +4,7 @@
 use std::collections::{HashMap, HashSet};
 
 use crds::policy::{SidecarPolicyStatus, conditions};
+use itertools::Itertools;
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Condition, jiff::Timestamp};
 use operator_injection::{
     index::{CONTROLLER_NAME, Index, ParentRef, ParentStatus, RouteId, RouteInfo},
@@ -112,18 +113,13 @@ fn merge_conditions(reports: &[&RouteReport]) -> Vec<(&'static str, ConditionUpd
     let accepted: Vec<&RouteReport> =
         reports.iter().copied().filter(|report| report.accepted.is_ok()).collect();
     let rejections = collect_rejections(reports);
-    let rejection_message =
-        rejections.iter().map(|rejection| &*rejection.message).collect::<Vec<_>>().join("; ");
+    let rejection_message = rejections.iter().map(|rejection| &*rejection.message).join("; ");
     if accepted.is_empty() {
         let reason = rejections.first().map_or(NO_MATCHING_PARENT, |rejection| rejection.reason);
         return vec![make_update("Accepted", ConditionStatus::False, reason, rejection_message)];
     }
     let join_messages = |field: fn(&RouteReport) -> &Vec<String>| {
-        let mut all: Vec<&str> =
-            accepted.iter().flat_map(|report| field(report)).map(String::as_str).collect();
-        all.sort_unstable();
-        all.dedup();
-        all.join("; ")
+        accepted.iter().flat_map(|report| field(report)).sorted().dedup().join("; ")
     };
     let dropped = join_messages(|report| &report.dropped_rules);
     let notes = join_messages(|report| &report.warnings);
@@ -145,8 +141,8 @@ fn merge_conditions(reports: &[&RouteReport]) -> Vec<(&'static str, ConditionUpd
     problems.retain(|problem| seen.insert(&problem.message));
     let resolved = match problems.first() {
         Some(first) => {
-            let messages: Vec<&str> = problems.iter().map(|problem| problem.message.as_str()).collect();
-            let message = format!("requests for these backends get 500: {}", messages.join("; "));
+            let messages = problems.iter().map(|problem| &problem.message).join("; ");
+            let message = format!("requests for these backends get 500: {messages}");
             make_update("ResolvedRefs", ConditionStatus::False, first.reason, message)
         }
         None => {

@@ -16,7 +16,7 @@ const MAX_CONCURRENT_WRITES: usize = 4;
 const MAX_PARENTS: usize = 32;
 
 /// Writes every status and returns the first error.
-pub(super) async fn write_all(client: &Client, statuses: Vec<DesiredRouteStatus>) -> Result<(), kube::Error> {
+pub(super) async fn write_all(client: &Client, statuses: Vec<DesiredRouteStatus>) -> kube::Result<()> {
     let writes = stream::iter(statuses).map(|status| async move {
         let result = match status.route.kind {
             RouteKind::Http => replace_status::<false>(client, &status).await,
@@ -29,15 +29,11 @@ pub(super) async fn write_all(client: &Client, statuses: Vec<DesiredRouteStatus>
         }
     });
     // A failed write does not stop the others.
-    let results: Vec<Result<(), kube::Error>> =
-        writes.buffer_unordered(MAX_CONCURRENT_WRITES).collect().await;
+    let results: Vec<kube::Result<()>> = writes.buffer_unordered(MAX_CONCURRENT_WRITES).collect().await;
     results.into_iter().collect()
 }
 
-async fn replace_status<const GRPC: bool>(
-    client: &Client,
-    status: &DesiredRouteStatus,
-) -> Result<(), kube::Error> {
+async fn replace_status<const GRPC: bool>(client: &Client, status: &DesiredRouteStatus) -> kube::Result<()> {
     let key = &status.route.key;
     let api = Api::<RouteObject<GRPC>>::namespaced(client.clone(), &key.namespace);
     let mut object = api.get(&key.name).await?;

@@ -24,7 +24,7 @@ pub(super) fn bypass_condition(policy: &ObjectKey, index: &Index) -> Option<Cond
         pluralize(affected.len(), "pod has", "pods have"),
         skipped.describe()
     );
-    Some(ConditionUpdate::new(ConditionStatus::True, skipped.reason.as_str(), message))
+    Some(ConditionUpdate::new(ConditionStatus::True, skipped.reason.name(), message))
 }
 
 /// Returns the first hostname that the webhook could not redirect to this pod's sidecar.

@@ -82,7 +82,7 @@ impl StatusWriter {
         info: &PolicyInfo,
         pods: PodCounts,
         updates: &ConditionUpdates,
-    ) -> Result<Option<Duration>, kube::Error> {
+    ) -> kube::Result<Option<Duration>> {
         let last_write = self.last_write(info);
         let last_status = last_write.as_ref().and_then(|last_write| last_write.status.as_ref());
         let observed = info.status().or(last_status);

@@ -21,7 +21,7 @@ pub(super) async fn apply_status(
     info: &PolicyInfo,
     manager: &str,
     status: &impl Serialize,
-) -> Result<bool, kube::Error> {
+) -> kube::Result<bool> {
     let policy = object_reference(info);
     let body = json!({
         "apiVersion": policy.api_version,

@@ -33,9 +33,7 @@ pub(super) enum CsrError {
 pub(super) fn parse(body: &[u8]) -> Result<SubjectPublicKeyInfo, CsrError> {
     let der = CertificateSigningRequestDer::from_pem_slice(body).map_err(|_| CsrError::Malformed)?;
     let (rest, request) = X509CertificationRequest::from_der(&der).map_err(|_| CsrError::Malformed)?;
-    if !rest.is_empty() {
-        return Err(CsrError::Malformed);
-    }
+    rest.is_empty().ok_or(CsrError::Malformed)?;
     let public = &request.certification_request_info.subject_pki;
     match public.parsed() {
         Ok(PublicKey::RSA(key)) if key.key_size() < MIN_RSA_BITS => return Err(CsrError::WeakKey),

@@ -39,17 +39,16 @@ pub(super) enum IssueCertError {
     Sign(#[from] SignError),
 }
 
-crds::named_enum! {
-    /// The `cause` label of a rejected certificate request.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-    pub(super) enum RejectionCause {
-        Token,
-        Pod,
-        Request,
-        Busy,
-        ApiServer,
-        Authority,
-    }
+/// The `cause` label of a rejected certificate request.
+#[crds::apply(crds::named_enum!)]
+#[derive(Hash, EncodeLabelValue)]
+pub(super) enum RejectionCause {
+    Token,
+    Pod,
+    Request,
+    Busy,
+    ApiServer,
+    Authority,
 }
 
 impl IssueCertError {

@@ -163,12 +163,8 @@ impl IdentitySigner {
     ) -> Result<String, SignError> {
         let loaded = self.loaded_ca.load();
         let LoadedCa { ca, loaded_at } = loaded.as_deref().ok_or(SignError::CaUnavailable)?;
-        if loaded_at.elapsed() > self.lifetimes.max_signing_ca_staleness() {
-            return Err(SignError::StaleCa);
-        }
-        if !ca.validity.contains(now) {
-            return Err(SignError::CaUnavailable);
-        }
+        (loaded_at.elapsed() <= self.lifetimes.max_signing_ca_staleness()).ok_or(SignError::StaleCa)?;
+        ca.validity.contains(now).ok_or(SignError::CaUnavailable)?;
         let not_after = (now + self.lifetimes.certificate_secs).min(ca.validity.not_after);
         let CertSubject { namespace, service_account: account, policy, stores } = subject;
         let uri = names::spiffe_id(&self.trust_domain, namespace, account);

@@ -76,13 +76,9 @@ impl Exchange {
         let identity = identity.ok_or(LookupError::NoCertificate)?;
         let seconds_left = u64::try_from(identity.expires_at - Timestamp::now().as_second())
             .map_err(|_| LookupError::CertificateExpired)?;
-        if request.version() != Version::HTTP_2 {
-            return Err(LookupError::NotHttp2);
-        }
+        (request.version() == Version::HTTP_2).ok_or(LookupError::NotHttp2)?;
         let index = &hub.index;
-        if !index.is_synced() || !index.addresses.read().is_synced() {
-            return Err(LookupError::NotSynced);
-        }
+        (index.is_synced() && index.addresses.read().is_synced()).ok_or(LookupError::NotSynced)?;
         let expiry = Instant::now() + Duration::from_secs(seconds_left);
         Ok(Self {
             stream: LookupStream::open(hub, &identity.policy)?,

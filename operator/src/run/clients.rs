@@ -43,7 +43,7 @@ pub struct ApiClients {
 }
 
 impl ApiClients {
-    pub fn new(mut config: kube::Config) -> Result<Self, kube::Error> {
+    pub fn new(mut config: kube::Config) -> kube::Result<Self> {
         let lease = Client::try_from(controller::lease::with_lease_timeouts(config.clone()))?;
         config.read_timeout = Some(READ_TIMEOUT);
         // Restart the read timeout on each write. Otherwise a connection's idle time would count toward it.
@@ -57,7 +57,7 @@ impl ApiClients {
 
 /// Builds kube's default client, plus TCP keepalive, for which it has no setting. Otherwise a watch on a dead
 /// connection would look idle for minutes, while new connections succeed.
-fn build_client(config: kube::Config) -> Result<Client, kube::Error> {
+fn build_client(config: kube::Config) -> kube::Result<Client> {
     // Probes would reach only the proxy.
     if config.proxy_url.is_some() {
         return Client::try_from(config);
@@ -86,9 +86,7 @@ fn build_client(config: kube::Config) -> Result<Client, kube::Error> {
     Ok(Client::new(service, config.default_namespace))
 }
 
-pub(super) async fn with_startup_timeout<T>(
-    request: BoxFuture<'_, Result<T, kube::Error>>,
-) -> Result<T, RunError> {
+pub(super) async fn with_startup_timeout<T>(request: BoxFuture<'_, kube::Result<T>>) -> Result<T, RunError> {
     Ok(timeout(STARTUP_REQUEST_TIMEOUT, request).await.map_err(|_| RunError::ApiTimeout)??)
 }
 
@@ -97,7 +95,7 @@ pub(super) async fn with_startup_timeout<T>(
 pub(super) fn deployment_owner_reference<'a>(
     client: &Client,
     args: &'a RunArgs,
-) -> BoxFuture<'a, Result<Option<OwnerReference>, kube::Error>> {
+) -> BoxFuture<'a, kube::Result<Option<OwnerReference>>> {
     let deployments = Api::<Deployment>::namespaced(client.clone(), &args.namespace);
     async move {
         let deployment = deployments.get_opt(&args.deployment).await?;
@@ -114,7 +112,7 @@ pub(super) fn deployment_owner_reference<'a>(
     .boxed()
 }
 
-pub(super) fn has_endpoint_slices(client: &Client) -> BoxFuture<'static, Result<bool, kube::Error>> {
+pub(super) fn has_endpoint_slices(client: &Client) -> BoxFuture<'static, kube::Result<bool>> {
     let client = client.clone();
     async move {
         match client.list_api_group_resources("discovery.k8s.io/v1").await {

@@ -5,9 +5,10 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 use parking_lot::Mutex;
 
 /// Counts open connections per IP address. Addresses without connections are removed.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_ctor::ctor)]
 pub(super) struct PerIpLimiter {
     max_per_ip: usize,
+    #[ctor(default)]
     open_connections: Arc<Mutex<HashMap<IpAddr, usize>>>,
 }
 
@@ -19,10 +20,6 @@ pub(super) struct ConnectionSlot {
 }
 
 impl PerIpLimiter {
-    pub(super) fn new(max_per_ip: usize) -> Self {
-        Self { max_per_ip, open_connections: Arc::default() }
-    }
-
     /// Reserves a connection slot, or returns `None` if the address is at its limit.
     pub(super) fn try_acquire(&self, address: IpAddr) -> Option<ConnectionSlot> {
         let mut open = self.open_connections.lock();

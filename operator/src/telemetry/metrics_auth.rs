@@ -80,7 +80,7 @@ impl MetricsAuthorizer {
     }
 
     /// Resolves the token to a user with a TokenReview. Returns `None` if the token is invalid.
-    async fn authenticate(&self, token: &str) -> Result<Option<UserInfo>, kube::Error> {
+    async fn authenticate(&self, token: &str) -> kube::Result<Option<UserInfo>> {
         let spec = TokenReviewSpec { token: Some(token.to_owned()), audiences: None };
         let review = TokenReview { spec, ..TokenReview::default() };
         let reviewed =
@@ -88,7 +88,7 @@ impl MetricsAuthorizer {
         Ok(reviewed.status.filter(|status| status.authenticated == Some(true)).and_then(|status| status.user))
     }
 
-    async fn may_read_metrics(&self, user: UserInfo) -> Result<bool, kube::Error> {
+    async fn may_read_metrics(&self, user: UserInfo) -> kube::Result<bool> {
         let attributes =
             NonResourceAttributes { path: Some(METRICS_PATH.to_owned()), verb: Some("get".to_owned()) };
         let UserInfo { username, groups, uid, extra } = user;

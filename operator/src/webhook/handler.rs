@@ -34,6 +34,8 @@ use super::{
     uncached_services::MissTrackingServices,
 };
 
+type Result<T, E = HttpError> = std::result::Result<T, E>;
+
 /// Maximum size of an AdmissionReview. API requests can be 3 MiB, and a review may contain the object twice.
 const MAX_BODY_BYTES: usize = 8 << 20;
 /// Maximum combined size of all in-flight request bodies.
@@ -117,23 +119,16 @@ fn reject(shared: &HandlerState, error: &HttpError) -> Response {
 }
 
 /// A plain HTTP error response, sent instead of an AdmissionReview.
+#[derive(derive_ctor::ctor)]
 struct HttpError {
     status: StatusCode,
     reason: RejectionReason,
+    #[ctor(into)]
     message: String,
 }
 
-impl HttpError {
-    fn new(status: StatusCode, reason: RejectionReason, message: impl Into<String>) -> Self {
-        Self { status, reason, message: message.into() }
-    }
-}
-
 /// Validates the headers and reads the body. Returns it with its memory reservation.
-async fn read_request(
-    shared: &HandlerState,
-    request: Request,
-) -> Result<(BytesMut, MemoryReservation), HttpError> {
+async fn read_request(shared: &HandlerState, request: Request) -> Result<(BytesMut, MemoryReservation)> {
     if !is_json(request.headers()) {
         let message = "the content type must be application/json";
         return Err(HttpError::new(
@@ -142,9 +137,7 @@ async fn read_request(
             message,
         ));
     }
-    if content_length(request.headers()).is_some_and(|length| length > MAX_BODY_BYTES) {
-        return Err(too_large());
-    }
+    content_length(request.headers()).is_none_or(|length| length <= MAX_BODY_BYTES).ok_or_else(too_large)?;
     let address = request.extensions().get::<ConnectInfo<IpAddr>>();
     let address = address.map_or(Ipv4Addr::UNSPECIFIED.into(), |ConnectInfo(address)| *address);
     let mut memory = shared.body_memory.new_reservation(address);
@@ -156,7 +149,7 @@ async fn read_request(
     Ok((body, memory))
 }
 
-async fn collect_body(mut body: Body, memory: &mut MemoryReservation) -> Result<BytesMut, HttpError> {
+async fn collect_body(mut body: Body, memory: &mut MemoryReservation) -> Result<BytesMut> {
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
@@ -165,9 +158,7 @@ async fn collect_body(mut body: Body, memory: &mut MemoryReservation) -> Result<
         })?;
         let Ok(data) = frame.into_data() else { continue };
         let length = bytes.len() + data.len();
-        if length > MAX_BODY_BYTES {
-            return Err(too_large());
-        }
+        (length <= MAX_BODY_BYTES).ok_or_else(too_large)?;
         let has_memory =
             timeout(MEMORY_WAIT_TIMEOUT, memory.grow_to(length)).await.is_ok_and(|grown| grown.is_ok());
         if !has_memory {
@@ -192,11 +183,7 @@ fn content_length(headers: &HeaderMap) -> Option<usize> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-async fn respond(
-    shared: &HandlerState,
-    mode: AdmissionMode,
-    request: Request,
-) -> Result<Response, HttpError> {
+async fn respond(shared: &HandlerState, mode: AdmissionMode, request: Request) -> Result<Response> {
     let (body, _memory) = read_request(shared, request).await?;
     let admission = parse_review(&body)?;
     let response = if admission.is_pod_creation() {
@@ -208,13 +195,13 @@ async fn respond(
     encode_response(response)
 }
 
-fn parse_review(body: &[u8]) -> Result<AdmissionRequest, HttpError> {
+fn parse_review(body: &[u8]) -> Result<AdmissionRequest> {
     AdmissionRequest::parse(body).map_err(|error| {
         HttpError::new(StatusCode::BAD_REQUEST, RejectionReason::Malformed, error.to_string())
     })
 }
 
-fn encode_response(response: Result<ReviewResponse, serde_json::Error>) -> Result<Response, HttpError> {
+fn encode_response(response: Result<ReviewResponse, serde_json::Error>) -> Result<Response> {
     let encoded = response.and_then(|response| serde_json::to_vec(&response)).map_err(|error| {
         let message = format!("failed to serialize the response: {error}");
         HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, RejectionReason::Malformed, message)

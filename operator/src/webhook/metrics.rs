@@ -11,32 +11,30 @@ use prometheus_client::{
     registry::Registry,
 };
 
-crds::named_enum! {
-    /// The outcome of an admission request.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-    pub(super) enum AdmissionOutcome {
-        Injected,
-        /// The pod already had the sidecar from an earlier webhook call.
-        Kept,
-        Skipped,
-        /// The pod would have been denied, but its namespace is warn-only.
-        Warned,
-        Denied,
-        /// The policies could not be read.
-        Failed,
-    }
+/// The outcome of an admission request.
+#[crds::apply(crds::named_enum!)]
+#[derive(Hash, EncodeLabelValue)]
+pub(super) enum AdmissionOutcome {
+    Injected,
+    /// The pod already had the sidecar from an earlier webhook call.
+    Kept,
+    Skipped,
+    /// The pod would have been denied, but its namespace is warn-only.
+    Warned,
+    Denied,
+    /// The policies could not be read.
+    Failed,
 }
 
-crds::named_enum! {
-    /// The reason that a request got an HTTP error instead of an AdmissionReview.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-    pub(super) enum RejectionReason {
-        ContentType,
-        TooLarge,
-        Malformed,
-        Slow,
-        Busy,
-    }
+/// The reason that a request got an HTTP error instead of an AdmissionReview.
+#[crds::apply(crds::named_enum!)]
+#[derive(Hash, EncodeLabelValue)]
+pub(super) enum RejectionReason {
+    ContentType,
+    TooLarge,
+    Malformed,
+    Slow,
+    Busy,
 }
 
 crds::metrics! {

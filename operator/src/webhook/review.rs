@@ -39,24 +39,20 @@ struct ReviewEnvelope {
 }
 
 /// The `request` field of an AdmissionReview.
+#[serde_with::apply(_ => #[serde(default)])]
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AdmissionRequest {
+    #[serde_with(skip_apply)]
     pub(crate) uid: String,
+    #[serde_with(skip_apply)]
     kind: GroupKind,
-    #[serde(default)]
     sub_resource: String,
-    #[serde(default)]
     operation: String,
-    #[serde(default)]
     name: String,
-    #[serde(default)]
     pub(super) namespace: String,
-    #[serde(default)]
     pub(super) dry_run: bool,
-    #[serde(default)]
     pub(crate) object: Value,
-    #[serde(default)]
     pub(super) old_object: Value,
 }
 
@@ -119,30 +115,26 @@ pub(super) struct ReviewResponse {
     response: AdmissionResponse,
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct AdmissionResponse {
     uid: String,
     allowed: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
     patch_type: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     patch: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     audit_annotations: Option<AuditAnnotations>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<Status>,
 }
 
 /// Annotations for the audit log. The API server prefixes each key with the webhook's name.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize)]
 struct AuditAnnotations {
     decision: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     policy: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     generation: Option<String>,
 }
 

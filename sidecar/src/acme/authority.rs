@@ -19,7 +19,12 @@ use serde_json::Value;
 use sidecar_base::{problem::Problem, watched_file};
 use sidecar_net::tls::IssuedCertificate;
 
-use super::{account_key::AccountKey, error::AcmeError, storage::AcmeStorage, transport::AcmeTransport};
+use super::{
+    account_key::AccountKey,
+    error::{AcmeError, Result},
+    storage::AcmeStorage,
+    transport::AcmeTransport,
+};
 
 /// Maximum difference between the local clock and the CA's, in seconds. With a larger skew, every new
 /// certificate could appear expired, and the sidecar would keep ordering new ones.
@@ -88,11 +93,7 @@ impl StoredAccount {
 
 impl<'a> AcmeClient<'a> {
     /// Fetches the CA's directory and checks the local clock against the `Date` of the response.
-    pub(super) async fn connect(
-        url: HttpUrl,
-        transport: AcmeTransport,
-        settings: &'a Acme,
-    ) -> Result<Self, AcmeError> {
+    pub(super) async fn connect(url: HttpUrl, transport: AcmeTransport, settings: &'a Acme) -> Result<Self> {
         let directory = transport.fetch_json(&url).await;
         let directory = directory.map_err(|error| {
             AcmeError::from_request_error(&url, error, transport.last_response_metadata().retry_after)
@@ -119,7 +120,7 @@ impl<'a> AcmeClient<'a> {
         &self,
         storage: &AcmeStorage,
         unknown_id: Option<&str>,
-    ) -> Result<Account, AcmeError> {
+    ) -> Result<Account> {
         let key = self.settings.account_key_file.as_deref().map(AccountKey::read).transpose()?;
         let load = || {
             storage.load_account::<StoredAccount>(&self.url).filter(|stored| {
@@ -145,11 +146,7 @@ impl<'a> AcmeClient<'a> {
     }
 
     /// Sends the configured email address to the CA, if the stored account has another.
-    pub(super) async fn update_contact(
-        &self,
-        account: &Account,
-        storage: &AcmeStorage,
-    ) -> Result<(), AcmeError> {
+    pub(super) async fn update_contact(&self, account: &Account, storage: &AcmeStorage) -> Result<()> {
         let _lock = storage.lock_account(&self.url).await?;
         let is_outdated = |stored: &StoredAccount| {
             stored.email != self.settings.email && stored.credentials["id"] == account.id()
@@ -165,7 +162,7 @@ impl<'a> AcmeClient<'a> {
 
     /// Registers an account. If another sidecar has already registered `key`, the CA returns the existing
     /// account.
-    async fn create_account(&self, key: Option<&AccountKey>) -> Result<StoredAccount, AcmeError> {
+    async fn create_account(&self, key: Option<&AccountKey>) -> Result<StoredAccount> {
         let (url, wrap_error) = (self.url.as_str().to_owned(), |error| self.to_acme_error(error));
         let (created, email) = match key {
             Some(key) => {
@@ -218,7 +215,7 @@ impl<'a> AcmeClient<'a> {
     pub(super) async fn fetch_renewal_window(
         &self,
         certificate: &IssuedCertificate,
-    ) -> Result<Option<((i64, i64), Option<i64>)>, AcmeError> {
+    ) -> Result<Option<((i64, i64), Option<i64>)>> {
         let Some(base) = &self.directory.renewal_info else { return Ok(None) };
         let Ok(id) = CertificateIdentifier::try_from(&certificate.leaf_der) else { return Ok(None) };
         let url = format!("{}/{id}", base.trim_end_matches('/')).parse::<HttpUrl>();

@@ -26,6 +26,8 @@ pub(super) enum AcmeError {
     Settings(#[from] Problem),
 }
 
+pub(super) type Result<T, E = AcmeError> = std::result::Result<T, E>;
+
 impl From<&AcmeError> for Problem {
     fn from(error: &AcmeError) -> Self {
         match error {

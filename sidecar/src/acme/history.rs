@@ -30,7 +30,7 @@ const REPLACED_BY_OTHER_CA_BACKOFF_SECS: i64 = 2 * 24 * 3600;
 
 /// The order history of one host. It is persisted so that failure counts survive a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default, from = "StoredHistory")]
+#[serde(rename_all = "camelCase", default)]
 pub(super) struct OrderHistory {
     /// Directory URL of the CA that issued the current certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,39 +63,6 @@ struct CaOrderState {
     tried_settings: Vec<String>,
     /// When this CA last issued a certificate.
     issued: i64,
-}
-
-/// The on-disk form of [`OrderHistory`]. It also accepts the legacy format, which stored one backoff for all
-/// CAs instead of one per CA.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct StoredHistory {
-    issuer: Option<String>,
-    authorities: BTreeMap<String, CaOrderState>,
-    renewal: RenewalSchedule,
-    /// Legacy format only: the directory URLs of the CAs that were last tried.
-    asked: Vec<String>,
-    failures: u32,
-    next_order: i64,
-    error: Option<String>,
-}
-
-impl From<StoredHistory> for OrderHistory {
-    fn from(stored: StoredHistory) -> Self {
-        let StoredHistory { issuer, mut authorities, renewal, asked, failures, next_order, mut error } =
-            stored;
-        for directory in asked.into_iter().filter(|_| failures > 0) {
-            // The legacy format has a single error message for all CAs. Assign it to the first CA only, so
-            // that it is not repeated.
-            authorities.entry(directory).or_insert(CaOrderState {
-                failures,
-                next_order,
-                error: error.take(),
-                ..CaOrderState::default()
-            });
-        }
-        Self { issuer, authorities, renewal }
-    }
 }
 
 /// The renewal schedule of the current certificate.
@@ -345,20 +312,6 @@ mod tests {
             None,
             "a conflict should not delay a due renewal"
         );
-    }
-
-    #[test]
-    fn honors_backoff_in_legacy_format() {
-        let stored = r#"{"asked": ["https://ca.test/", "https://other.test/"], "failures": 3, "nextOrder": 900, "error": "no"}"#;
-        let mut history: OrderHistory = serde_json::from_str(stored).unwrap();
-        assert!(!history.is_backoff_over(&ca(), 899) && !history.is_backoff_over(&other_ca(), 899));
-        assert!(history.is_backoff_over(&ca(), 900));
-        assert_eq!(
-            history.last_error_and_retry_time([ca(), other_ca()].into_iter()),
-            Some((Problem::new("no", ""), 900))
-        );
-        history.record_attempt(&ca(), 900);
-        assert!(!history.is_backoff_over(&ca(), 900 + 53 * 60), "this should count as the fourth failure");
     }
 
     /// Returns the times, within `duration`, at which an order fails. Each sidecar has one of `fingerprints`.

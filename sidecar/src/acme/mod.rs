@@ -32,7 +32,7 @@ use crds::{
     diagnosis::{Code, Severity, SidecarProblem},
     units::{DnsName, HttpUrl},
 };
-use error::AcmeError;
+use error::Result;
 use fingerprint::fingerprint;
 use history::OrderHistory;
 use order::{CertificateOrder, ChallengeResponders};
@@ -251,7 +251,7 @@ impl CertificateManager {
     }
 
     /// Orders a certificate if one is due. Returns the reason if none could be obtained.
-    async fn ensure_certificate(&self, host: &ManagedHost) -> Result<Option<Problem>, AcmeError> {
+    async fn ensure_certificate(&self, host: &ManagedHost) -> Result<Option<Problem>> {
         let storage = AcmeStorage::for_host(&host.settings, &host.name);
         // If another sidecar on this machine holds the lock, keep reporting the last known problem.
         let Some(LockedHostState { certificate, mut history, lock: _lock }) = storage.lock_and_load().await?
@@ -307,7 +307,7 @@ impl CertificateManager {
         certificate: &IssuedCertificate,
         storage: &AcmeStorage,
         history: &mut OrderHistory,
-    ) -> Result<bool, AcmeError> {
+    ) -> Result<bool> {
         let issuer = host.settings.directories().find(|url| history.is_current_issuer(url));
         let Some(issuer) = issuer else { return Ok(true) };
         if history.should_poll_renewal_info(now()) {
@@ -342,7 +342,7 @@ impl CertificateManager {
         previous: Option<&IssuedCertificate>,
         storage: &AcmeStorage,
         history: &mut OrderHistory,
-    ) -> Result<bool, AcmeError> {
+    ) -> Result<bool> {
         let mut failed = Vec::new();
         let mut issued = None;
         record_settings(host, history).await;
@@ -391,7 +391,7 @@ impl CertificateManager {
         ManagedHost { name, settings, .. }: &ManagedHost,
         replaced: Option<&IssuedCertificate>,
         storage: &AcmeStorage,
-    ) -> Result<(i64, i64), AcmeError> {
+    ) -> Result<(i64, i64)> {
         let client = AcmeClient::connect(url.clone(), self.build_transport(settings)?, settings).await?;
         let challenges = &self.0.challenges;
         let order = CertificateOrder {
@@ -413,7 +413,7 @@ impl CertificateManager {
         Ok(certificate.validity)
     }
 
-    fn build_transport(&self, settings: &Acme) -> Result<AcmeTransport, AcmeError> {
+    fn build_transport(&self, settings: &Acme) -> Result<AcmeTransport> {
         let tls = self
             .0
             .tls

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     authority::AcmeClient,
-    error::{AcmeError, describe_api_error, is_transient, validation_failure_reason},
+    error::{AcmeError, Result, describe_api_error, is_transient, validation_failure_reason},
     storage::AcmeStorage,
 };
 
@@ -70,7 +70,7 @@ pub(super) struct CertificateOrder<'a> {
 
 impl CertificateOrder<'_> {
     /// Runs the order and returns the private key and certificate chain as PEM.
-    pub(super) async fn run(&self) -> Result<String, AcmeError> {
+    pub(super) async fn run(&self) -> Result<String> {
         let url = &self.client.url;
         let outcome = async {
             let mut attempts = 1;
@@ -102,7 +102,7 @@ impl CertificateOrder<'_> {
         outcome.unwrap_or_else(|_| Err(AcmeError::TimedOut { url: url.clone(), limit: ORDER_TIMEOUT }))
     }
 
-    async fn attempt_order(&self, account: &Account) -> Result<String, AcmeError> {
+    async fn attempt_order(&self, account: &Account) -> Result<String> {
         let name = self.host.as_str().trim_end_matches('.').to_ascii_lowercase();
         let mut order = self.create_order(account, &name).await?;
         self.authorize(&mut order, &name).await?;
@@ -116,7 +116,7 @@ impl CertificateOrder<'_> {
 
     /// Returns the certificate chain. Transient errors do not end the order, because its certificate counts
     /// against the CA's rate limits even if it is never downloaded.
-    async fn finalize_and_download(&self, order: &mut Order, csr: &[u8]) -> Result<String, AcmeError> {
+    async fn finalize_and_download(&self, order: &mut Order, csr: &[u8]) -> Result<String> {
         let mut failures = 0;
         loop {
             let attempt = async {
@@ -146,7 +146,7 @@ impl CertificateOrder<'_> {
 
     /// Creates the order. A renewal names the certificate that it replaces, which exempts it from Let's
     /// Encrypt's rate limits. If the CA does not know that certificate, a regular order is created instead.
-    async fn create_order(&self, account: &Account, name: &str) -> Result<Order, AcmeError> {
+    async fn create_order(&self, account: &Account, name: &str) -> Result<Order> {
         let names = [Identifier::Dns(name.to_owned())];
         let id = self
             .previous_certificate
@@ -162,13 +162,13 @@ impl CertificateOrder<'_> {
         self.submit_order(account, NewOrder::new(&names)).await
     }
 
-    async fn submit_order(&self, account: &Account, order: NewOrder<'_>) -> Result<Order, AcmeError> {
+    async fn submit_order(&self, account: &Account, order: NewOrder<'_>) -> Result<Order> {
         account.new_order(&order).await.map_err(|error| self.client.to_acme_error(error))
     }
 
     /// Serves the challenge response until the CA has validated it. Authorizations still valid from a
     /// previous order are skipped.
-    async fn authorize(&self, order: &mut Order, name: &str) -> Result<(), AcmeError> {
+    async fn authorize(&self, order: &mut Order, name: &str) -> Result<()> {
         let url = &self.client.url;
         let challenge = self.client.challenge_type();
         let wrap_error = |error| self.client.to_acme_error(error);

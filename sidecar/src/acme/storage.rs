@@ -22,7 +22,10 @@ use sidecar_base::{
 use sidecar_net::tls::IssuedCertificate;
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{error::AcmeError, history::OrderHistory};
+use super::{
+    error::{AcmeError, Result},
+    history::OrderHistory,
+};
 
 /// Makes files readable only by the sidecar's user, because they contain private keys.
 const FILE_MODE: u32 = 0o600;
@@ -57,7 +60,7 @@ impl AcmeStorage {
 
     /// Creates the directory if needed, locks the host and loads its state. Returns `None` if another
     /// sidecar holds the lock.
-    pub(super) async fn lock_and_load(&self) -> Result<Option<LockedHostState>, AcmeError> {
+    pub(super) async fn lock_and_load(&self) -> Result<Option<LockedHostState>> {
         let storage = self.clone();
         let open = move || {
             let lock = try_lock(&storage.certificate_path.with_extension("lock"))?;
@@ -73,7 +76,7 @@ impl AcmeStorage {
     }
 
     /// Waits for an exclusive lock on the account at a CA. The caller's order timeout limits the wait.
-    pub(super) async fn lock_account(&self, directory: &HttpUrl) -> Result<File, AcmeError> {
+    pub(super) async fn lock_account(&self, directory: &HttpUrl) -> Result<File> {
         let path = self.account_file(directory).with_extension("lock");
         loop {
             match try_lock(&path)? {
@@ -89,11 +92,11 @@ impl AcmeStorage {
     }
 
     /// Writes the certificate file. Listeners pick up the change automatically.
-    pub(super) async fn save_certificate(&self, pem: String) -> Result<(), AcmeError> {
+    pub(super) async fn save_certificate(&self, pem: String) -> Result<()> {
         write_atomically(self.certificate_path.clone(), pem.into_bytes()).await
     }
 
-    pub(super) async fn save_history(&self, history: &OrderHistory) -> Result<(), AcmeError> {
+    pub(super) async fn save_history(&self, history: &OrderHistory) -> Result<()> {
         save_json(self.history_file(), history).await
     }
 
@@ -131,11 +134,7 @@ impl AcmeStorage {
         load_json(&self.account_file(directory))
     }
 
-    pub(super) async fn save_account(
-        &self,
-        directory: &HttpUrl,
-        account: &impl Serialize,
-    ) -> Result<(), AcmeError> {
+    pub(super) async fn save_account(&self, directory: &HttpUrl, account: &impl Serialize) -> Result<()> {
         save_json(self.account_file(directory), account).await
     }
 
@@ -149,7 +148,7 @@ impl AcmeStorage {
 }
 
 /// Opens a lock file and applies `lock` to it. Returns `None` if the lock is held elsewhere.
-fn try_lock(path: &Path) -> Result<Option<File>, AcmeError> {
+fn try_lock(path: &Path) -> Result<Option<File>> {
     let locked = path.parent().map_or(Ok(()), make_directory).and_then(|()| {
         // On NFS, an exclusive lock needs write access.
         let file = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path)?;
@@ -166,12 +165,12 @@ fn load_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&read_limited(path, MAX_STATE_FILE_BYTES).ok()?).ok()
 }
 
-async fn save_json(path: PathBuf, value: &impl Serialize) -> Result<(), AcmeError> {
+async fn save_json(path: PathBuf, value: &impl Serialize) -> Result<()> {
     let bytes = serde_json::to_vec_pretty(value).map_err(io::Error::other).map_err(storage_error(&path))?;
     write_atomically(path, bytes).await
 }
 
-async fn write_atomically(path: PathBuf, bytes: Vec<u8>) -> Result<(), AcmeError> {
+async fn write_atomically(path: PathBuf, bytes: Vec<u8>) -> Result<()> {
     let failed = storage_error(&path);
     let write = move || {
         path.parent().map_or(Ok(()), make_directory)?;

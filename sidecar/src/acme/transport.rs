@@ -21,10 +21,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
 /// The HTTP client for one CA. Clones share the header values recorded from the last response.
-#[derive(Clone)]
+#[derive(Clone, derive_ctor::ctor)]
 pub(super) struct AcmeTransport {
     tls: Arc<TlsClient>,
     dns: Arc<dyn DnsResolver>,
+    #[ctor(default)]
     last_response: Arc<Mutex<AcmeResponseMetadata>>,
 }
 
@@ -38,10 +39,6 @@ pub(super) struct AcmeResponseMetadata {
 }
 
 impl AcmeTransport {
-    pub(super) fn new(tls: Arc<TlsClient>, dns: Arc<dyn DnsResolver>) -> Self {
-        Self { tls, dns, last_response: Arc::default() }
-    }
-
     pub(super) fn last_response_metadata(&self) -> AcmeResponseMetadata {
         *self.last_response.lock()
     }

@@ -47,6 +47,10 @@ pub(crate) struct RejectedListener {
 }
 
 impl RejectedListener {
+    pub(crate) fn new(listener: &str, reason: Problem, keeps_previous_config: bool) -> Self {
+        Self { listener: listener.to_owned(), reason, keeps_previous_config }
+    }
+
     fn state(&self) -> &'static str {
         if self.keeps_previous_config { "the listener stays as it was" } else { "the listener stays closed" }
     }

@@ -47,7 +47,8 @@ pub enum AdminError {
 /// The admin HTTP server, bound to its address.
 pub struct AdminServer {
     listener: TcpListener,
-    address: SocketAddr,
+    /// The bound address, with the actual port if port 0 was requested.
+    pub address: SocketAddr,
     /// Registers the admin port for loop detection. As a result, the sidecar's listeners record each
     /// connection that they forward to this port. The admin server uses those records to tell forwarded
     /// clients from local processes.
@@ -65,11 +66,6 @@ impl AdminServer {
             is_udp: false,
         });
         Ok(Self { listener, address, _loop_detection_registration: registration })
-    }
-
-    /// Returns the bound address, with the actual port if port 0 was requested.
-    pub fn address(&self) -> SocketAddr {
-        self.address
     }
 
     /// Accepts connections until `stop` is canceled.
@@ -146,7 +142,7 @@ mod tests {
     #[tokio::test]
     async fn held_connections_block_probes_only_briefly() {
         let server = AdminServer::bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let address = server.address();
+        let address = server.address;
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
         let endpoints = AdminEndpoints::new(Arc::new(SidecarHealth::new()), Registry::default());

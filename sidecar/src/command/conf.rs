@@ -156,7 +156,7 @@ impl ConfArgs {
             match self.action {
                 ConfAction::Put { input, key, ttl, store_address } => {
                     let value = read_input(&input)?;
-                    Ok(StoreClient::new(store_address.address).put(&key, value, ttl).await?)
+                    Ok(StoreClient::new(store_address.address).put(None, &key, value, ttl).await?)
                 }
                 ConfAction::Get { output, key, watch: false, store_address } => {
                     match StoreClient::new(store_address.address).get(&key, None).await? {
@@ -202,7 +202,7 @@ fn parse_ttl(text: &str) -> Result<crds::units::Duration, &'static str> {
 async fn list(store: &StoreClient, prefix: &str) -> Result<(), ConfError> {
     let mut after = None;
     loop {
-        let page = store.list_keys(prefix, after.as_deref()).await?;
+        let page = store.list_keys(prefix, after.as_deref(), "").await?;
         let lines: String =
             page.keys.iter().flat_map(|entry| [escape_line(&entry.key), "\n".into()]).collect();
         write_output(Path::new(STDIO_PATH), lines.as_bytes())?;
@@ -223,7 +223,7 @@ async fn find_escaped_key(store: &StoreAddressArgs, name: &str) -> Option<String
     }
     let mut after = None;
     loop {
-        let page = store.list_keys(prefix, after.as_deref()).await.ok()?;
+        let page = store.list_keys(prefix, after.as_deref(), "").await.ok()?;
         if let Some(entry) = page.keys.into_iter().find(|entry| escape_line(&entry.key) == name) {
             return Some(entry.key);
         }

@@ -4,6 +4,7 @@
 use std::{net::SocketAddr, num::NonZeroUsize, thread};
 
 use anyhow::{Context, bail};
+use crds::{config::BackendSource, units::AddressPattern};
 use serde::Serialize;
 use sidecar_core::{
     config::{Problem, load, source::ConfigDocument},
@@ -60,4 +61,10 @@ pub(super) fn runtime_options(
         status_socket: None,
         mesh: None,
     }
+}
+
+/// Splits `addresses` into as many backend sources as the configuration schema requires.
+pub(super) fn address_sources(addresses: &[AddressPattern]) -> impl Iterator<Item = BackendSource> {
+    const MAX_ADDRESSES_PER_SOURCE: usize = 16;
+    addresses.chunks(MAX_ADDRESSES_PER_SOURCE).map(|chunk| BackendSource::Addresses(chunk.to_vec()))
 }

@@ -205,6 +205,23 @@ Examples:
 
 Errors are printed as FILE:LINE: FIELD: MESSAGE; REMEDY, and the exit code is 1.";
 
+#[derive(Debug, Clone, Copy, clap::Args)]
+struct LogArgs {
+    /// Log level
+    #[arg(long, value_enum, default_value = "info")]
+    log_level: log::Level,
+
+    /// Log format [default: text on a terminal, otherwise json]
+    #[arg(long, value_enum)]
+    log_format: Option<log::Format>,
+}
+
+impl LogArgs {
+    fn init(self) {
+        log::init(self.log_level, self.log_format);
+    }
+}
+
 impl Cli {
     /// Parses the process arguments. If help was requested or the usage is wrong, prints the help or a
     /// one-line error and returns the exit code as `Err`.

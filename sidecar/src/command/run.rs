@@ -11,12 +11,12 @@ use crds::{
     },
     names::{MESH_TUNNEL_PORT, volumes::S3_CERTIFICATE_VARIABLE},
 };
-use sidecar_core::{discovery::Locality, flags::parse_thread_count, telemetry::log};
+use sidecar_core::{discovery::Locality, flags::parse_thread_count};
 use sidecar_mesh::MeshOptions;
 use sidecar_net::wildcard_address;
 use tokio_util::sync::CancellationToken;
 
-use super::default_admin_address;
+use super::{LogArgs, default_admin_address};
 use crate::runtime::{self, ConfigInput, ObjectName, ShutdownMode};
 
 #[derive(Debug, Args)]
@@ -59,12 +59,7 @@ pub(super) struct RunArgs {
     #[arg(long, env = "SIDECAR_LOCAL_METRICS", hide_env_values = true)]
     local_metrics: bool,
 
-    /// Ignored, and accepted for compatibility. It used to select the IP family of the admin address, which
-    /// is now dual-stack
-    #[arg(long = "pod-ip", value_name = "IP", hide = true)]
-    _pod_ip: Option<String>,
-
-    /// Zone of this machine, used to prefer backends in the same zone
+    /// Zone of this machine, used to prefer backends and cache group members in the same zone
     #[arg(long, value_name = "NAME", env = "SIDECAR_ZONE", hide_env_values = true)]
     zone: Option<String>,
 
@@ -89,13 +84,8 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "POD", env = "SIDECAR_END_WITH_POD", hide_env_values = true)]
     end_with_pod: Option<String>,
 
-    /// Log level
-    #[arg(long, value_enum, default_value = "info")]
-    log_level: log::Level,
-
-    /// Log format [default: text on a terminal, otherwise json]
-    #[arg(long, value_enum)]
-    log_format: Option<log::Format>,
+    #[command(flatten)]
+    log: LogArgs,
 }
 
 pub(super) const EXAMPLES: &str = "Examples:
@@ -120,7 +110,7 @@ fn parse_port_names(text: &str) -> Vec<(String, u16)> {
 
 impl RunArgs {
     pub(super) fn execute(self) -> anyhow::Result<()> {
-        log::init(self.log_level, self.log_format);
+        self.log.init();
         let in_own_namespace =
             |name| resolve_namespace(self.namespace.clone()).map(|namespace| ObjectName { namespace, name });
         let own_pod = self.end_with_pod.filter(|name| !name.is_empty()).map(in_own_namespace).transpose()?;
@@ -196,11 +186,6 @@ mod tests {
         assert_eq!(run.mode, ShutdownMode::Container);
         assert_eq!(run.config_map.as_deref(), Some("sidecar-data"));
         assert!(parse("run").is_err());
-    }
-
-    #[test]
-    fn accepts_deprecated_pod_ip_flag() {
-        parse("run --config a --pod-ip fd00::1").unwrap();
     }
 
     #[test]

@@ -97,17 +97,8 @@ impl StoreClient {
         Self(address)
     }
 
+    /// Writes a key. With a `database`, the key is in base64.
     pub(super) async fn put(
-        &self,
-        key: &str,
-        value: Vec<u8>,
-        ttl: Option<crds::units::Duration>,
-    ) -> Result<(), StoreClientError> {
-        self.put_in_database(None, key, value, ttl).await
-    }
-
-    /// Like [`Self::put`], but with a `database` the key is in base64.
-    pub(super) async fn put_in_database(
         &self,
         database: Option<u8>,
         key: &str,
@@ -166,14 +157,6 @@ impl StoreClient {
         }
     }
 
-    pub(super) async fn list_keys(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-    ) -> Result<KeyPage, StoreClientError> {
-        self.fetch_page(prefix, after, "").await
-    }
-
     /// Lists keys with their values. With a `database`, the keys and the cursor are in base64.
     pub(super) async fn list_values(
         &self,
@@ -182,15 +165,16 @@ impl StoreClient {
         after: Option<&str>,
     ) -> Result<KeyPage, StoreClientError> {
         match database {
-            None => self.fetch_page(prefix, after, "&values=true").await,
+            None => self.list_keys(prefix, after, "&values=true").await,
             Some(database) => {
                 let prefix = kv_export::Base64(prefix.into()).to_string();
-                self.fetch_page(&prefix, after, &format!("&values=true&database={database}")).await
+                self.list_keys(&prefix, after, &format!("&values=true&database={database}")).await
             }
         }
     }
 
-    async fn fetch_page(
+    /// Lists keys. `options` is appended to the query.
+    pub(super) async fn list_keys(
         &self,
         prefix: &str,
         after: Option<&str>,

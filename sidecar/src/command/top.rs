@@ -52,9 +52,6 @@ impl TopArgs {
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let interval = duration::parse(text).map_err(|error| error.to_string())?;
-    if (MIN_INTERVAL..=MAX_INTERVAL).contains(&interval) {
-        Ok(interval)
-    } else {
-        Err("must be between 100ms and 1h".to_owned())
-    }
+    (MIN_INTERVAL..=MAX_INTERVAL).contains(&interval).ok_or("must be between 100ms and 1h")?;
+    Ok(interval)
 }

@@ -1,7 +1,7 @@
 //! The client for the operator's certificate endpoint. The operator ignores names in the CSR and derives them
 //! from the token.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use crds::{names::identity::ISSUE_CERTIFICATE_PATH, units::HttpUrl};
@@ -14,7 +14,7 @@ use sidecar_base::{
 };
 use sidecar_net::{
     dns::DnsResolver,
-    remote::{RemoteEndpoint, RemoteError, RequestSpec},
+    remote::{RemoteEndpoint, RequestSpec},
     tls::TlsClient,
 };
 
@@ -30,67 +30,21 @@ const MAX_ERROR_TEXT_CHARS: usize = 300;
 const PEM_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/x-pem-file");
 
 /// An error obtaining an identity certificate.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", Problem::from(self))]
-pub(super) enum CertificateIssuanceError {
-    IssuerNotConfigured { directory: String },
-    NoStateDirectory,
-    NoCaBundle,
-    TokenUnreadable(#[source] Problem),
-    InvalidToken(String),
-    Remote { url: String, source: RemoteError },
-    Rejected { url: String, status: StatusCode, text: String, retry_after: Option<Duration> },
-    Unwritable { path: String, source: io::Error },
-    KeyOrCsrGeneration(#[from] rcgen::Error),
-    Tls(#[from] Problem),
+#[derive(Debug)]
+pub(super) struct CertificateIssuanceError {
+    pub(super) problem: Problem,
+    /// How long the issuer asked the sidecar to wait.
+    pub(super) retry_after: Option<Duration>,
 }
 
-impl From<&CertificateIssuanceError> for Problem {
-    fn from(error: &CertificateIssuanceError) -> Self {
-        use CertificateIssuanceError::*;
-        match error {
-            IssuerNotConfigured { directory } => Self::new(
-                format!("{directory} has no certificate and identity.issuer is not set"),
-                "set it, or check the program that populates the directory",
-            ),
-            NoStateDirectory => Self::new(
-                "no directory to store the key and certificate in",
-                "start the sidecar with --state-dir",
-            ),
-            NoCaBundle => Self::new(
-                "the identity CA bundle is not available yet",
-                "check that the operator is running, since it writes the bundle to the policy's ConfigMap",
-            ),
-            TokenUnreadable(cause) => Self::new(
-                format!("failed to read the pod's token ({cause})"),
-                "check the sidecar's token volume, and restart the pod",
-            ),
-            InvalidToken(path) => {
-                Self::new(format!("the token in {path} contains invalid characters"), "restart the pod")
-            }
-            Remote { url, source } => Self::from(source).with_context(url),
-            Rejected { url, status, text, .. } => Self::new(format!("{url} returned {status}: {text}"), ""),
-            Unwritable { path, source } => Self::new(
-                format!("failed to store the key and certificate in {path} ({source})"),
-                "check the permissions and size of the volume",
-            ),
-            KeyOrCsrGeneration(cause) => Self::new(
-                format!("failed to generate a key or certificate request ({cause})"),
-                REPORT_BUG_REMEDY,
-            ),
-            Tls(problem) => problem.clone(),
-        }
+impl From<Problem> for CertificateIssuanceError {
+    fn from(problem: Problem) -> Self {
+        Self { problem, retry_after: None }
     }
 }
 
-impl CertificateIssuanceError {
-    /// Returns how long the issuer asked us to wait before the next request.
-    pub(super) fn retry_after(&self) -> Option<Duration> {
-        match self {
-            Self::Rejected { retry_after, .. } => *retry_after,
-            _ => None,
-        }
-    }
+pub(super) fn generation_problem(cause: rcgen::Error) -> Problem {
+    Problem::new(format!("failed to generate a key or certificate request ({cause})"), REPORT_BUG_REMEDY)
 }
 
 pub(super) struct IssuerClient {
@@ -110,7 +64,7 @@ impl IssuerClient {
         let url = certificate_endpoint_url(url);
         let mut request = CertificateParams::default();
         request.distinguished_name = DistinguishedName::new();
-        let request = request.serialize_request(key)?.pem()?;
+        let request = request.serialize_request(key).and_then(|csr| csr.pem()).map_err(generation_problem)?;
         let mut headers = HeaderMap::new();
         headers.insert(header::AUTHORIZATION, self.authorization_header()?);
         headers.insert(header::CONTENT_TYPE, PEM_CONTENT_TYPE);
@@ -119,31 +73,28 @@ impl IssuerClient {
         let remote =
             RemoteEndpoint::new(url, Some(Arc::new(TlsClient::from_roots(roots)?)), Arc::clone(&self.dns))
                 .outside_mesh();
-        let url = || remote.url().to_owned();
-        let response = remote
-            .send(spec)
-            .await
-            .map_err(|source| CertificateIssuanceError::Remote { url: url(), source })?;
+        let url = remote.url();
+        let response = remote.send(spec).await.map_err(|error| Problem::from(&error).with_context(url))?;
         if response.status() == StatusCode::OK {
             return Ok(response.into_body());
         }
         let retry_after = response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
-        Err(CertificateIssuanceError::Rejected {
-            url: url(),
-            status: response.status(),
-            retry_after: retry_after.and_then(|value| value.parse().ok()).map(Duration::from_secs),
-            text: error_reason(response.body()),
-        })
+        let message = format!("{url} returned {}: {}", response.status(), error_reason(response.body()));
+        let retry_after = retry_after.and_then(|value| value.parse().ok()).map(Duration::from_secs);
+        Err(CertificateIssuanceError { problem: Problem::new(message, ""), retry_after })
     }
 
     /// Builds the `Authorization` header. The token is read each time, because the kubelet rotates it.
-    fn authorization_header(&self) -> Result<HeaderValue, CertificateIssuanceError> {
+    fn authorization_header(&self) -> Result<HeaderValue, Problem> {
         let path = self.token_path.display().to_string();
-        let token =
-            watched_file::read(&path, MAX_TOKEN_BYTES).map_err(CertificateIssuanceError::TokenUnreadable)?;
+        let token = watched_file::read(&path, MAX_TOKEN_BYTES).map_err(|cause| {
+            let remedy = "check the sidecar's token volume, and restart the pod";
+            Problem::new(format!("failed to read the pod's token ({cause})"), remedy)
+        })?;
         let value = [b"Bearer ", token.trim_ascii()].concat();
-        let mut value =
-            HeaderValue::from_bytes(&value).map_err(|_| CertificateIssuanceError::InvalidToken(path))?;
+        let mut value = HeaderValue::from_bytes(&value).map_err(|_| {
+            Problem::new(format!("the token in {path} contains invalid characters"), "restart the pod")
+        })?;
         value.set_sensitive(true);
         Ok(value)
     }

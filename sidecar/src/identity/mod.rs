@@ -223,7 +223,7 @@ impl IdentityManager {
             let certificate = current.as_ref().and_then(|current| current.certificate());
             let issuer = settings.as_ref().filter(|settings| settings.issuer.is_some());
             let is_externally_managed = issuer.is_none() && certificate.is_some();
-            let needs_bundle = current.as_ref().is_none_or(|current| current.roots().is_empty())
+            let needs_bundle = current.as_ref().is_none_or(|current| current.roots.is_empty())
                 && since.elapsed() < CA_BUNDLE_WAIT_TIMEOUT;
             let trust_domain = issuer.map(|settings| settings.trust_domain.as_str());
             if !is_externally_managed && schedule.is_due_soon(certificate) {
@@ -237,12 +237,12 @@ impl IdentityManager {
                     schedule.record_success();
                     self.reload_files(&mut last_error).await;
                 }
-                Err(error) => {
+                Err(CertificateIssuanceError { problem: error, retry_after }) => {
                     self.0.request_failures.inc();
-                    *self.0.last_request_error.lock() = Some(Problem::from(&error));
+                    *self.0.last_request_error.lock() = Some(error.clone());
                     let time_left = certificate
                         .and_then(|certificate| u64::try_from(certificate.validity().1 - now()).ok());
-                    schedule.record_failure(time_left.map(Duration::from_secs), error.retry_after());
+                    schedule.record_failure(time_left.map(Duration::from_secs), retry_after);
                     last_error.log(&error, certificate.is_some());
                 }
             }
@@ -268,7 +268,7 @@ impl IdentityManager {
                     tracing::info!(expires, "identity certificate loaded");
                 }
             }
-            Err(error) => last_error.log(&error.into(), has_certificate(&self.0.identity)),
+            Err(error) => last_error.log(&error, has_certificate(&self.0.identity)),
         }
         has_failed
     }
@@ -278,13 +278,13 @@ impl IdentityManager {
         let url = url.ok_or_else(|| self.0.files.no_issuer_error())?;
         let key = self.0.files.load_or_generate_key()?;
         let current = self.0.identity.current();
-        let roots = current.map(|current| Arc::clone(current.roots())).filter(|roots| !roots.is_empty());
-        let chain = self
-            .0
-            .issuer
-            .request_certificate(url, roots.ok_or(CertificateIssuanceError::NoCaBundle)?, &key)
-            .await?;
-        self.0.files.save_chain(&chain, &key)
+        let roots = current.map(|current| Arc::clone(&current.roots)).filter(|roots| !roots.is_empty());
+        let remedy =
+            "check that the operator is running, since it writes the bundle to the policy's ConfigMap";
+        let roots =
+            roots.ok_or_else(|| Problem::new("the identity CA bundle is not available yet", remedy))?;
+        let chain = self.0.issuer.request_certificate(url, roots, &key).await?;
+        Ok(self.0.files.save_chain(&chain, &key)?)
     }
 }
 
@@ -319,7 +319,7 @@ fn has_certificate(identity: &WorkloadIdentity) -> bool {
 struct LastLoggedError(Option<(String, bool)>);
 
 impl LastLoggedError {
-    fn log(&mut self, error: &CertificateIssuanceError, has_identity: bool) {
+    fn log(&mut self, error: &Problem, has_identity: bool) {
         let problem = Some((error.to_string(), has_identity));
         if self.0 == problem {
             return tracing::debug!(%error, "identity certificate request is still failing");
@@ -354,7 +354,7 @@ mod tests {
         let identity = WorkloadIdentity::default();
         let dns = Arc::new(SystemDns::default());
         let manager = IdentityManager::register(&mut Registry::default(), identity.clone(), paths, dns);
-        let root_count = || identity.current().map_or(0, |current| current.roots().len());
+        let root_count = || identity.current().map_or(0, |current| current.roots.len());
         for (text, expected) in
             [(first.clone() + &second, [0, 2]), (first.clone(), [2, 1]), (first + &second, [1, 2])]
         {
@@ -382,7 +382,7 @@ mod tests {
         let pem = rcgen::generate_simple_self_signed(Vec::new()).unwrap().cert.pem();
         std::fs::write(directory.path().join(crds::names::IDENTITY_BUNDLE), pem).unwrap();
         manager.0.reload_unless_being_written();
-        assert_eq!(identity.current().map(|current| current.roots().len()), Some(1));
+        assert_eq!(identity.current().map(|current| current.roots.len()), Some(1));
     }
 
     #[tokio::test(start_paused = true)]

@@ -18,9 +18,7 @@ pub(super) fn wait_for_rules(timeout: Duration) -> Result<(), RedirectError> {
     let port = listener.local_addr().map_err(RedirectError::Other)?.port();
     let started_at = Instant::now();
     while TcpStream::connect_timeout(&(MARKER_ADDRESS, port).into(), CONNECT_TIMEOUT).is_err() {
-        if started_at.elapsed() >= timeout {
-            return Err(RedirectError::AgentTimedOut(timeout));
-        }
+        (started_at.elapsed() < timeout).ok_or(RedirectError::AgentTimedOut(timeout))?;
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())

@@ -37,7 +37,7 @@ pub(super) async fn serve(
     loop {
         let error = match AdminServer::bind(address) {
             Ok(server) => {
-                let address = server.address();
+                let address = server.address;
                 tasks.spawn(server.serve(endpoints, tasks.clone(), stop.clone()));
                 return Ok(address);
             }

@@ -44,6 +44,7 @@ pub fn validate_files(text: &str, config: &RuntimeConfig) -> io::Result<Vec<Prob
         services: &services,
         health_checks: &checks,
         subscribe_to_sources: &mut subscribe,
+        zone: None,
         mesh_spec: None,
         backend_sets: Vec::new(),
     };

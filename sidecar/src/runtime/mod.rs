@@ -188,7 +188,7 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     let leave = CancellationToken::new();
     let health = Arc::new(SidecarHealth::new());
     tasks.spawn(service_manager::report_status_to_systemd(health.clone()));
-    let tap = output.log_writer.tap().clone();
+    let tap = output.log_writer.tap.clone();
     if let Some(directory) = &options.state_dir {
         tasks.spawn(hooks::serve(directory.clone(), leave.clone(), health.clone(), tap));
     } else {

@@ -7,6 +7,7 @@ use crds::{
     diagnosis::{Code, OwnFault, Severity, SidecarProblem},
     names,
 };
+use itertools::Itertools;
 use prometheus_client::registry::Registry;
 use sidecar_auth::{CredentialStores, JwksRegistry, OidcClients};
 use sidecar_core::{
@@ -108,7 +109,7 @@ impl Services {
         let discovery =
             Discovery::new(cluster.clone(), dns, state.clone(), tasks.tracker.clone(), tasks.stop.clone())
                 .with_locality(options.locality.clone())
-                .with_tunnels(mesh.as_ref().map(|mesh| Arc::clone(mesh.state().tunnel_client())));
+                .with_tunnels(mesh.as_ref().map(|mesh| Arc::clone(&mesh.state.client)));
         let listeners = ListenerManager::new(workers, discovery, metrics, tls.clone(), shared, mesh, &state);
         let platform = PlatformCheck::start(options.mesh.as_ref().map(|mesh| mesh.capture));
         Ok(Self {
@@ -142,11 +143,7 @@ impl Services {
         let config = self.listeners.apply_mesh(config);
         let failures = self.listeners.apply(&config).await;
         if is_failure_fatal && !failures.is_empty() {
-            return Err(failures
-                .iter()
-                .map(|failure| failure.reason.to_string())
-                .collect::<Vec<_>>()
-                .join("; "));
+            return Err(failures.iter().map(|failure| &failure.reason).join("; "));
         }
         self.listeners.failures.record(failures, &config);
         let store = self.listeners.kv_service().shared_store();

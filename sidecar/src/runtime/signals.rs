@@ -4,12 +4,9 @@
 //! SIGUSR1 and SIGUSR2 are caught and ignored. Tools send them to reload configuration or reopen logs, and
 //! they would otherwise kill the process.
 
-use std::{
-    future::{pending, poll_fn},
-    io,
-    task::Poll,
-};
+use std::{future::poll_fn, io, task::Poll};
 
+use futures::future::OptionFuture;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -54,22 +51,15 @@ impl ShutdownSignals {
                 Some(()) = self.terminate.recv() => return "SIGTERM",
                 Some(()) = self.interrupt.recv() => return "SIGINT",
                 name = ignored => tracing::info!("ignoring {name}: changes are picked up automatically"),
-                () = wait_for_cancellation(self.stop.as_ref()) => {
+                Some(()) = OptionFuture::from(self.stop.as_ref().map(CancellationToken::cancelled)) => {
                     self.stop = None;
                     return "the user";
                 }
-                () = wait_for_cancellation(self.app_exited.as_ref()) => {
+                Some(()) = OptionFuture::from(self.app_exited.as_ref().map(CancellationToken::cancelled)) => {
                     self.app_exited = None;
                     return "the end of the application";
                 }
             }
         }
-    }
-}
-
-async fn wait_for_cancellation(token: Option<&CancellationToken>) {
-    match token {
-        Some(token) => token.cancelled().await,
-        None => pending().await,
     }
 }

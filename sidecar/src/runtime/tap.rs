@@ -23,16 +23,14 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_FILTER_BYTES: u64 = 16 << 10;
 
 /// The clients that are tapping the sidecar. Dropping this disconnects them.
+#[derive(derive_ctor::ctor)]
 pub(super) struct TapReaders {
     tap: Tap,
+    #[ctor(default)]
     streams: JoinSet<io::Result<()>>,
 }
 
 impl TapReaders {
-    pub(super) fn new(tap: Tap) -> Self {
-        Self { tap, streams: JoinSet::new() }
-    }
-
     pub(super) async fn add(&mut self, stream: UnixStream) {
         // A stream's error only means that its client has disconnected or stalled.
         while self.streams.try_join_next().is_some() {}

@@ -9,7 +9,7 @@ const METRICS_PATH: &str = "/metrics";
 /// An admin address: `http://HOST:PORT`, or just `HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 #[display("http://{}", _0.authority())]
-pub struct AdminAddress(HttpUrl);
+pub struct AdminAddress(pub(super) HttpUrl);
 
 /// An error parsing an [`AdminAddress`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -20,19 +20,11 @@ pub enum AdminAddressError {
     HttpsUnsupported,
 }
 
-impl AdminAddress {
-    pub(super) fn into_metrics_url(self) -> HttpUrl {
-        self.0
-    }
-}
-
 impl FromStr for AdminAddress {
     type Err = AdminAddressError;
 
     fn from_str(text: &str) -> Result<Self, AdminAddressError> {
-        if text.starts_with("https://") {
-            return Err(AdminAddressError::HttpsUnsupported);
-        }
+        (!text.starts_with("https://")).ok_or(AdminAddressError::HttpsUnsupported)?;
         let text = text.strip_prefix("http://").unwrap_or(text);
         let host = text.strip_suffix(METRICS_PATH).or_else(|| text.strip_suffix('/')).unwrap_or(text);
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));

@@ -20,7 +20,7 @@ pub(super) struct Scraper(RemoteEndpoint);
 
 impl Scraper {
     pub(super) fn new(address: AdminAddress) -> Self {
-        Self(RemoteEndpoint::new(address.into_metrics_url(), None, Arc::new(SystemDns::default())))
+        Self(RemoteEndpoint::new(address.0, None, Arc::new(SystemDns::default())))
     }
 }
 

@@ -140,6 +140,29 @@ async fn open_range_needs_no_request_until_its_object_is_found_deleted() {
     assert_eq!(pod.request("GET", LARGE_PATH, "Range: bytes=0-\r\n").await.status, 404);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn members_decline_prefetches_for_which_they_would_evict() {
+    const RANGE_BYTES: usize = LARGE_BYTES / 24;
+    let lake = Lake::start().await;
+    let _members = lake.group_ports.map(|port| {
+        let mut cache = lake.disk_cache("24h");
+        cache["local"]["capacity"] = json!("2Mi");
+        cache["group"] = json!({"address": "127.0.0.1", "port": port, "readers": ["shop/*"]});
+        lake.start_pod("shop/cache", None, cache)
+    });
+    let mut cache = lake.disk_cache("24h");
+    (cache["local"], cache["group"]) = (json!({"capacity": 0}), json!({"memberAccount": "shop/cache"}));
+    let reader = lake.start_pod("shop/job", Some("a"), cache);
+    // After six ranges, the window covers the other 18. The last read waits for its prefetch.
+    for start in [0, 1, 2, 3, 4, 5, 23].map(|number| number * RANGE_BYTES) {
+        let range = format!("Range: bytes={start}-{}\r\n", start + RANGE_BYTES - 1);
+        assert_eq!(reader.request("GET", LARGE_PATH, &range).await.body.len(), RANGE_BYTES);
+    }
+    let prefetched = reader.process.sidecar.metric("sidecar_http_cache_prefetched_bytes_total") as usize;
+    assert!((1..=12).contains(&(prefetched / RANGE_BYTES)), "{prefetched}");
+    assert!(lake.take_roles().len() <= 20);
+}
+
 /// An origin, and the settings that the pods of its cache group share.
 struct Lake {
     origin: Arc<Mutex<Origin>>,
@@ -205,12 +228,12 @@ impl Lake {
         }
         let (process, _) = start_pod(&self.authority, account, &config.to_string());
         process.sidecar.wait_ready();
-        Pod { _process: process, address: localhost(port) }
+        Pod { process, address: localhost(port) }
     }
 }
 
 struct Pod {
-    _process: TestPod,
+    process: TestPod,
     address: SocketAddr,
 }
 

@@ -195,7 +195,7 @@ async fn broken_bundle_revokes_only_unlisted_cas() {
     let bundle = temp_dir.path().join(IDENTITY_BUNDLE);
     fs::write(&bundle, format!("{}{}", kept.pem, revoked.pem)).unwrap();
     let fixture = IdentityFixture::start(temp_dir.path());
-    let trusts = |count| fixture.identity.current().is_some_and(|current| current.roots().len() == count);
+    let trusts = |count| fixture.identity.current().is_some_and(|current| current.roots.len() == count);
     wait_until("both CAs are trusted", || trusts(2)).await;
     fs::write(&bundle, format!("-----BEGIN CERTIFICATE-----\n{}", kept.pem)).unwrap();
     wait_until("one CA is revoked", || trusts(1)).await;

@@ -5,6 +5,7 @@
 
 mod cache_group;
 mod cache_roles;
+mod cache_zones;
 mod directory;
 mod issuing;
 mod mesh;

@@ -222,7 +222,7 @@ async fn expired_ca_is_not_trusted() {
     let (_temp_dir, other) = create_identity_dir(&short_lived_ca, "shop/other");
     let identity = other.load_identity();
     let expired = async {
-        while !identity.current().unwrap().roots().is_empty() {
+        while !identity.current().unwrap().roots.is_empty() {
             identity.refresh(&other.files()).unwrap();
             tokio::task::yield_now().await;
         }

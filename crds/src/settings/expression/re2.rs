@@ -171,9 +171,7 @@ impl<'a> Translator<'a> {
             if self.eat(")") {
                 return Ok(());
             }
-            if !self.eat(":") {
-                return Err(SyntaxError::InvalidGroup);
-            }
+            self.eat(":").ok_or(SyntaxError::InvalidGroup)?;
         }
         self.outer_flags.push(outer);
         self.output.push_str("(?:");

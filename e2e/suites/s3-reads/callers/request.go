@@ -106,7 +106,7 @@ func (c call) sign(r *http.Request) {
 		key.PresignV2(r, now.Add(presignedLifetime))
 	case Chunked:
 		signed := c.signedBody(c.upload)
-		body := bytes.Replace(key.SignChunked(r, testbed.Region, now, signed), signed, c.upload, 1)
+		body := bytes.Replace(key.SignChunked(r, testbed.Region, now, signed, max(1, len(signed))), signed, c.upload, 1)
 		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 		r.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
 	default:

@@ -1,6 +1,7 @@
 package compare
 
 import (
+	"bytes"
 	"crypto/md5"
 	"encoding/xml"
 	"fmt"
@@ -114,3 +115,33 @@ func (v view) meaningfulHeaders(want view) []string {
 }
 
 func (v view) summary() string { return strings.TrimSpace(fmt.Sprint(v.status, " ", v.code)) }
+
+// Response is a response that has been read to its end, or to an error.
+type Response struct {
+	view
+	// Body lacks the checksum that append-md5 adds.
+	Body []byte
+	Err  error
+}
+
+// Receive reads a response's body, but at most limit bytes of it.
+func Receive(response *http.Response, shape scenario.Shape, limit int64) Response {
+	defer response.Body.Close()
+	r := Response{view: decodeResponse(response, shape.AppendMD5)}
+	body := bytes.NewBuffer(make([]byte, 0, max(0, min(response.ContentLength, limit))+bytes.MinRead))
+	_, r.Err = body.ReadFrom(io.LimitReader(response.Body, limit))
+	r.Body = body.Bytes()
+	if length, err := strconv.Atoi(r.header.Get("Content-Length")); r.hasMD5 && err == nil {
+		r.Body = r.Body[:min(len(r.Body), length)]
+	}
+	return r
+}
+
+// DiffersFrom returns how the status, the headers or the received bytes differ from an answer, or Same.
+func (r Response) DiffersFrom(answer *origin.Answer, shape scenario.Shape) (Verdict, string) {
+	verdict, detail := r.differsFrom(decodeAnswer(answer, shape), shape.Head)
+	if verdict == Same && !content.HasPrefix(answer.Body, r.Body) {
+		return WrongBytes, fmt.Sprint("among the first ", len(r.Body))
+	}
+	return verdict, detail
+}

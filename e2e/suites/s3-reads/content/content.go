@@ -2,6 +2,7 @@
 package content
 
 import (
+	"bytes"
 	"io"
 	"math/rand/v2"
 	"sync"
@@ -24,6 +25,19 @@ func Copy(w io.Writer, c Content) error {
 		offset += int64(n)
 	}
 	return nil
+}
+
+// HasPrefix reports whether the content starts with the bytes.
+func HasPrefix(c Content, prefix []byte) bool {
+	for offset := int64(0); len(prefix) > 0 && offset < c.Size(); {
+		chunk := c.At(offset)
+		n := min(len(chunk), len(prefix))
+		if !bytes.Equal(chunk[:n], prefix[:n]) {
+			return false
+		}
+		offset, prefix = offset+int64(n), prefix[n:]
+	}
+	return len(prefix) == 0
 }
 
 // Bytes is content in memory.

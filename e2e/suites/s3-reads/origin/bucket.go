@@ -52,6 +52,14 @@ func (o *Origin) Put(path string, object *Object) error {
 	return err
 }
 
+// Find returns the object at /BUCKET/KEY, or nil.
+func (o *Origin) Find(path string) *Object {
+	if b, key, err := o.resolve(path); err == nil {
+		return b.find(key, "")
+	}
+	return nil
+}
+
 // Delete deletes the object at /BUCKET/KEY. Its versions stay readable by their IDs.
 func (o *Origin) Delete(path string) error {
 	b, key, err := o.resolve(path)

@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"strings"
 	"sync/atomic"
+	"time"
 )
 
 // Exchange is a request and the progress of its response.
@@ -15,6 +16,7 @@ type Exchange struct {
 	Query               url.Values
 	Header              http.Header
 	Answer              *Answer
+	Began               time.Time
 	// Sent counts the bytes of the body, from just before they are written.
 	Sent atomic.Int64
 	// Cut is set just before the origin breaks the response off.
@@ -73,7 +75,7 @@ func (o *Origin) count(c *call, update func(*Counters)) {
 
 // begin records an exchange, and returns it with a function to call at its end.
 func (o *Origin) begin(c *call, answer *Answer) (*Exchange, func()) {
-	exchange := &Exchange{Method: c.Method, Path: c.path(), KeyID: c.signature.keyID, Query: c.URL.Query(), Header: c.Header, Answer: answer}
+	exchange := &Exchange{Method: c.Method, Path: c.path(), KeyID: c.signature.keyID, Query: c.URL.Query(), Header: c.Header, Answer: answer, Began: time.Now()}
 	o.count(c, func(counters *Counters) {
 		counters.Requests++
 		counters.Methods[c.Method]++
@@ -86,6 +88,9 @@ func (o *Origin) begin(c *call, answer *Answer) (*Exchange, func()) {
 	defer o.mutex.Unlock()
 	o.sending[exchange] = c.connection()
 	return exchange, func() {
+		if o.config.Finish != nil {
+			o.config.Finish(exchange)
+		}
 		o.mutex.Lock()
 		defer o.mutex.Unlock()
 		delete(o.sending, exchange)

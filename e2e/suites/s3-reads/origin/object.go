@@ -62,6 +62,26 @@ func (r Recipe) Build() *Object {
 	return object
 }
 
+// NewObject returns an object with the given bytes. It is old enough for any cache to store it.
+func NewObject(c content.Content) *Object {
+	object := &Object{
+		Content:  c,
+		Modified: time.Date(2020, time.January, 1, 0, 0, 0, 0, time.UTC),
+		header:   http.Header{"Content-Type": {defaultContentType}},
+		checksum: checksumKind{algorithm: "crc32"},
+	}
+	object.computeETag()
+	return object
+}
+
+// Relabeled returns a later version with the same bytes and ETag, but other metadata.
+func (o *Object) Relabeled() *Object {
+	next := *o
+	next.Modified = o.Modified.Add(time.Second)
+	next.header = http.Header{"Content-Type": {"application/x-relabeled"}}
+	return &next
+}
+
 const defaultContentType = "binary/octet-stream"
 
 func (o *Object) computeETag() {

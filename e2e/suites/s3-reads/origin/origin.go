@@ -23,6 +23,8 @@ type Config struct {
 	IdleTimeout, UnreadTimeout time.Duration
 	// Observe is called before each response is sent.
 	Observe func(*Exchange)
+	// Finish is called when a response has ended.
+	Finish func(*Exchange)
 }
 
 // Origin is the server and its state.
@@ -123,6 +125,8 @@ func (o *Origin) operate(c *call) *Answer {
 	query := c.URL.Query()
 	isRead := c.Method == http.MethodGet || c.Method == http.MethodHead
 	switch {
+	case c.bucketName == "" && c.Method == http.MethodGet:
+		return o.listBuckets()
 	case c.bucket == nil && c.key == "" && c.Method == http.MethodPut:
 		o.AddBucket(c.bucketName, BucketConfig{})
 		return newAnswer(http.StatusOK)
@@ -130,7 +134,7 @@ func (o *Origin) operate(c *call) *Answer {
 		return failure(http.StatusNotFound, "NoSuchBucket")
 	case c.key == "" && c.Method == http.MethodHead:
 		return newAnswer(http.StatusOK).with("X-Amz-Bucket-Region", c.bucket.Region)
-	case c.key == "" && isRead && query.Get("list-type") == "2":
+	case c.key == "" && c.Method == http.MethodGet && isListing(query):
 		return c.bucket.list(query)
 	case c.key == "" && c.Method == http.MethodPost && query.Has("delete"):
 		return deleteObjects(c)

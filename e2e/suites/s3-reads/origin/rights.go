@@ -10,6 +10,8 @@ import (
 type Rights struct {
 	// Prefixes start the keys of the objects that may be read, written and listed, unless it is nil.
 	Prefixes []string
+	// Excluded is a part of the keys that may not be used, unless it is empty.
+	Excluded string
 	// HidesLabels stands for a policy without s3:GetObjectTagging and s3:GetObjectLegalHold.
 	HidesLabels bool
 }
@@ -17,6 +19,9 @@ type Rights struct {
 var anonymousRights = Rights{Prefixes: []string{}, HidesLabels: true}
 
 func (r Rights) cover(key string) bool {
+	if r.Excluded != "" && strings.Contains(key, r.Excluded) {
+		return false
+	}
 	return r.Prefixes == nil || slices.ContainsFunc(r.Prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }
 

@@ -13,6 +13,9 @@ import (
 // maxWrite limits the bytes between two checks for faults.
 const maxWrite = 64 << 10
 
+// maxCatchUp is how much of a late wake-up a paced response makes up for, so that a busy machine keeps the rate.
+const maxCatchUp = 20 * time.Millisecond
+
 // Pace slows responses down.
 type Pace struct {
 	// Prefix selects requests by the start of /BUCKET/KEY.
@@ -79,8 +82,9 @@ func (o *Origin) sendObject(w http.ResponseWriter, c *call, exchange *Exchange, 
 	if answer.Header.Get("Content-Length") == "" {
 		controller.Flush()
 	}
+	due := time.Now()
 	for sent := int64(0); sent < answer.Body.Size(); sent = exchange.Sent.Load() {
-		started, chunk := time.Now(), answer.Body.At(sent)
+		chunk := answer.Body.At(sent)
 		faults, length := o.faultsAt(c, answer.Offset+sent, min(int64(len(chunk)), maxWrite))
 		for _, fault := range faults {
 			controller.Flush()
@@ -101,7 +105,11 @@ func (o *Origin) sendObject(w http.ResponseWriter, c *call, exchange *Exchange, 
 			sum.Write(chunk[:length])
 		}
 		if rate > 0 && sent+length < answer.Body.Size() {
-			c.sleep(time.Duration(length*int64(time.Second)/rate) - time.Since(started))
+			if earliest := time.Now().Add(-maxCatchUp); due.Before(earliest) {
+				due = earliest
+			}
+			due = due.Add(time.Duration(length * int64(time.Second) / rate))
+			c.sleep(time.Until(due))
 		}
 	}
 	if answer.appendsMD5() {

@@ -51,15 +51,15 @@ func (c Credentials) Presign(r *http.Request, region string, now time.Time, life
 	r.URL.RawQuery += "&X-Amz-Signature=" + signer.Request(r, names, UnsignedPayload)
 }
 
-// SignChunked signs a request whose body is the data in one signed chunk, and returns that body.
-func (c Credentials) SignChunked(r *http.Request, region string, now time.Time, data []byte) []byte {
+// SignChunked signs a request whose body is the data in signed chunks of a size, and returns that body.
+func (c Credentials) SignChunked(r *http.Request, region string, now time.Time, data []byte, size int) []byte {
 	r.Header.Set("Content-Encoding", "aws-chunked")
 	r.Header.Set("X-Amz-Content-Sha256", "STREAMING-"+Algorithm+"-PAYLOAD")
 	r.Header.Set("X-Amz-Decoded-Content-Length", strconv.Itoa(len(data)))
 	c.Sign(r, region, now)
 	_, signature, _ := strings.Cut(r.Header.Get("Authorization"), "Signature=")
 	var body []byte
-	for _, chunk := range [][]byte{data, nil} {
+	for _, chunk := range append(slices.Collect(slices.Chunk(data, size)), nil) {
 		signature = Signer{c.Secret, region, now}.Chunk(signature, chunk)
 		body = fmt.Appendf(body, "%x;chunk-signature=%s\r\n%s\r\n", len(chunk), signature, chunk)
 	}

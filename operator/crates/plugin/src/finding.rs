@@ -14,21 +14,19 @@ pub(super) enum Severity {
     Error,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, derive_ctor::ctor)]
 pub(super) struct Finding {
     pub(super) severity: Severity,
     #[serde(rename = "message")]
+    #[ctor(into)]
     pub(super) text: String,
     /// Whether calls would fail, which `--allow outage` permits.
     #[serde(skip)]
+    #[ctor(default)]
     pub(super) is_outage: bool,
 }
 
 impl Finding {
-    pub(super) fn new(severity: Severity, text: impl Into<String>) -> Self {
-        Self { severity, text: text.into(), is_outage: false }
-    }
-
     pub(super) fn ok(text: impl Into<String>) -> Self {
         Self::new(Severity::Ok, text)
     }

@@ -25,14 +25,14 @@ pub(super) enum EvictionResult {
     Rejected(String),
 }
 
-pub(super) async fn is_pod_ready(client: &Client, namespace: &str, pod: &str) -> Result<bool, kube::Error> {
+pub(super) async fn is_pod_ready(client: &Client, namespace: &str, pod: &str) -> kube::Result<bool> {
     let pods = Api::<Pod>::namespaced(client.clone(), namespace);
     Ok(pods.get_opt(pod).await?.is_some_and(|pod| PodState::new(&pod).is_ready))
 }
 
 /// Returns `true` if the MutatingWebhookConfiguration does not exist. Returns `false` if reading it is
 /// forbidden; a missing webhook is then detected when the first replacement pod has no sidecar.
-pub(super) async fn is_webhook_missing(client: &Client, configuration: &str) -> Result<bool, kube::Error> {
+pub(super) async fn is_webhook_missing(client: &Client, configuration: &str) -> kube::Result<bool> {
     let configurations = Api::<MutatingWebhookConfiguration>::all(client.clone());
     match configurations.get_metadata_opt(configuration).await {
         Err(kube::Error::Api(status)) if status.code == 403 => Ok(false),
@@ -41,10 +41,7 @@ pub(super) async fn is_webhook_missing(client: &Client, configuration: &str) -> 
 }
 
 /// Returns `true` while the operator's own Deployment is rolling out.
-pub(super) async fn is_operator_upgrading(
-    client: &Client,
-    deployment_key: &ObjectKey,
-) -> Result<bool, kube::Error> {
+pub(super) async fn is_operator_upgrading(client: &Client, deployment_key: &ObjectKey) -> kube::Result<bool> {
     let deployments = Api::<Deployment>::namespaced(client.clone(), &deployment_key.namespace);
     let existing = deployments.get_opt(&deployment_key.name).await?;
     Ok(existing.is_some_and(|deployment| {
@@ -55,7 +52,7 @@ pub(super) async fn is_operator_upgrading(
 }
 
 /// Evicts the pod with this UID, never a newer pod with the same name.
-pub(super) async fn evict_pod(pods: &Api<Pod>, name: &str, uid: &str) -> Result<EvictionResult, kube::Error> {
+pub(super) async fn evict_pod(pods: &Api<Pod>, name: &str, uid: &str) -> kube::Result<EvictionResult> {
     let preconditions = Preconditions { uid: Some(uid.to_owned()), resource_version: None };
     // Build the Eviction manually. kube's helper serializes the delete options under a field name that the
     // API server does not recognize.

@@ -21,7 +21,7 @@ pub(super) async fn ineligibility_reason(
     namespace: &str,
     index: &Index,
     settings: &InjectSettings,
-) -> Result<Option<String>, kube::Error> {
+) -> kube::Result<Option<String>> {
     if has_sidecar_in_manifest(pod) {
         let remedy = "run `operator inject` on the manifest again, or remove the sidecar from it";
         return Ok(Some(format!(
@@ -44,7 +44,7 @@ pub(super) async fn ineligibility_reason(
         has_cluster: true,
         has_all_policies: true,
     };
-    let pod = Workload::new(namespace, "Pod", &pod.name_any(), WorkloadSource::Pod, json!(pod));
+    let pod = Workload::new(namespace, "Pod", pod.name_any(), WorkloadSource::Pod, json!(pod));
     Ok(find_eviction_obstacle(&pod, store.as_ref(), &environment))
 }
 

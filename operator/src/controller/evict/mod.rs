@@ -60,34 +60,28 @@ const MAX_EVICTION_RECORDS_PER_NAMESPACE: usize = 50;
 const FIELD_MANAGER: &str = "sidecar-operator-evictions";
 
 /// Evicts pods whose sidecar is missing or outdated. Only the leader uses it.
+#[derive(derive_ctor::ctor)]
 pub(super) struct Evictor {
     client: Client,
     /// The operator's own Deployment and webhook, which are checked before each eviction. `None` if eviction
     /// is disabled.
     operator_install: Option<OperatorInstallation>,
     /// Eviction progress, keyed by policy. All namespaces of a ClusterSidecarPolicy share one entry.
+    #[ctor(default)]
     progress_by_policy: Mutex<HashMap<ObjectKey, Arc<tokio::sync::Mutex<EvictionProgress>>>>,
     /// Time of the last eviction. The lock is held during an eviction.
+    #[ctor(default)]
     last_eviction: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Evictor {
-    pub(super) fn new(client: Client, operator_install: Option<OperatorInstallation>) -> Self {
-        Self {
-            client,
-            operator_install,
-            progress_by_policy: Mutex::default(),
-            last_eviction: tokio::sync::Mutex::default(),
-        }
-    }
-
     /// Runs one eviction pass for a policy in one namespace. Returns the requeue delay, if any.
     pub(super) async fn run_pass(
         &self,
         policy: &ObjectKey,
         index: &Index,
         settings: &InjectSettings,
-    ) -> Result<Option<Duration>, kube::Error> {
+    ) -> kube::Result<Option<Duration>> {
         let Some(source_policy) = index.policy_as_written(policy) else { return Ok(None) };
         let info = index.policy(policy);
         let spec = match info.as_ref().map(|info| &info.policy) {
@@ -122,7 +116,7 @@ impl Evictor {
         source_policy: &PolicyInfo,
         progress: &mut EvictionProgress,
         (index, settings, operator_install): (&Index, &InjectSettings, &OperatorInstallation),
-    ) -> Result<Option<Duration>, kube::Error> {
+    ) -> kube::Result<Option<Duration>> {
         if self.refresh_records(scope, progress, index).await? {
             return Ok(Some(POLL_INTERVAL));
         }
@@ -224,7 +218,7 @@ impl Evictor {
         scope: &EvictionSnapshot<'_>,
         progress: &mut EvictionProgress,
         index: &Index,
-    ) -> Result<bool, kube::Error> {
+    ) -> kube::Result<bool> {
         let mut is_waiting = false;
         let mut records = Vec::new();
         for eviction in &progress.records {
@@ -331,7 +325,7 @@ impl Evictor {
         source_policy: &PolicyInfo,
         policy: &ObjectKey,
         progress: &mut EvictionProgress,
-    ) -> Result<bool, kube::Error> {
+    ) -> kube::Result<bool> {
         let records = progress.records_in(&policy.namespace);
         if progress.persisted_records.iter().filter(|entry| entry.namespace == policy.namespace).eq(&records)
         {

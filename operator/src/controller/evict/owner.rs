@@ -24,10 +24,7 @@ pub(super) fn controller_of(pod: &Pod) -> Option<ControllerReference> {
 
 /// Returns the desired pod count of an evicted pod's controller, or 0 if the controller was deleted. Returns
 /// `None` if the count is unknown, for example because reading it is forbidden.
-pub(super) async fn desired_replicas(
-    client: &Client,
-    evicted: &PodReplacement,
-) -> Result<Option<u64>, kube::Error> {
+pub(super) async fn desired_replicas(client: &Client, evicted: &PodReplacement) -> kube::Result<Option<u64>> {
     let Some(ControllerReference { api_version, kind, name }) = &evicted.controller else { return Ok(None) };
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let kind = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));

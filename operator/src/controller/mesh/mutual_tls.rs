@@ -13,6 +13,7 @@ use crds::{
     policy::{CapturedName, MeshSpec, SidecarPolicySpec},
     settings::MeshMode,
 };
+use itertools::Itertools;
 use operator_diagnosis::diagnosis::PERMISSIVE_MESSAGE;
 use operator_injection::{
     index::{ConfigSyncState, EffectiveMesh, Index, ObjectKey, PodInfo},
@@ -184,11 +185,7 @@ fn permissive_condition(pods: &[MeshPod], unmeshed_services: Option<String>) -> 
     ];
     let sentences =
         [Some(PERMISSIVE_MESSAGE.to_owned())].into_iter().chain(details).chain([describe_bypasses(pods)]);
-    ConditionUpdate::new(
-        ConditionStatus::False,
-        PERMISSIVE_REASON,
-        sentences.flatten().collect::<Vec<_>>().join(". "),
-    )
+    ConditionUpdate::new(ConditionStatus::False, PERMISSIVE_REASON, sentences.flatten().join(". "))
 }
 
 /// Describes the listed namespaces whose Services are called directly.
@@ -219,16 +216,12 @@ fn describe_unmeshed_services(
     let mut members = select_services(&pods.first()?.effective.spec, &policy.namespace, index);
     members
         .retain(|member| unmeshed.get(&member.namespace).is_some_and(|names| names.contains(&member.name)));
-    let names: Vec<String> = members
-        .iter()
-        .take(MAX_LISTED_CALLS)
-        .map(|member| format!("{}/{}", member.namespace, member.name))
-        .collect();
+    let listed = members.iter().take(MAX_LISTED_CALLS);
+    let names = listed.map(|member| format!("{}/{}", member.namespace, member.name)).join(", ");
     (!names.is_empty()).then(|| format!(
-        "{} unmeshed pods, which accept plaintext and which Strict mode does not call: {}. Mesh them, or use \
+        "{} unmeshed pods, which accept plaintext and which Strict mode does not call: {names}. Mesh them, or use \
          mesh.exclude",
-        pluralize(members.len(), "Service has", "Services have"),
-        names.join(", ")
+        pluralize(members.len(), "Service has", "Services have")
     ))
 }
 
@@ -274,8 +267,7 @@ fn strict_condition(pods: &[MeshPod], gaps: [(&'static str, Option<String>); 3])
     let findings: Vec<_> =
         findings.filter_map(|(status, reason, text)| Some((status, reason, text?))).collect();
     if let Some((status, reason, _)) = findings.first() {
-        let sentences: Vec<&str> = findings.iter().map(|(_, _, text)| text.as_str()).collect();
-        return ConditionUpdate::new(*status, reason, sentences.join(". "));
+        return ConditionUpdate::new(*status, reason, findings.iter().map(|(_, _, text)| text).join(". "));
     }
     let sentences = [
         Some(describe_strict_mesh(pods)),
@@ -283,19 +275,18 @@ fn strict_condition(pods: &[MeshPod], gaps: [(&'static str, Option<String>); 3])
         describe_rejections(pods),
         describe_sampling(pods),
     ];
-    ConditionUpdate::new(True, "Strict", sentences.into_iter().flatten().collect::<Vec<_>>().join(". "))
+    ConditionUpdate::new(True, "Strict", sentences.into_iter().flatten().join(". "))
 }
 
 /// States the guarantee, and the exceptions that the policies make.
 fn describe_strict_mesh(pods: &[MeshPod]) -> String {
     let mut message = "every pod of the mesh requires mutual TLS for TCP".to_owned();
-    let mut meshes: Vec<&MeshSpec> = pods.iter().map(|pod| &pod.effective.spec).collect();
-    meshes.dedup_by(|one, other| std::ptr::eq(*one, *other));
+    let meshes =
+        pods.iter().map(|pod| &pod.effective.spec).dedup_by(|a, b| std::ptr::eq(*a, *b)).collect_vec();
     let excluded: BTreeSet<String> = meshes.iter().flat_map(|mesh| &mesh.exclude).cloned().collect();
     let open = meshes.iter().flat_map(|mesh| &mesh.access.open).map(|rule| {
-        let ports: Vec<String> = rule.ports.iter().map(u16::to_string).collect();
         let accounts = if rule.to.is_empty() { "all accounts".to_owned() } else { rule.to.join(", ") };
-        format!("{} of {accounts}", ports.join(", "))
+        format!("{} of {accounts}", rule.ports.iter().join(", "))
     });
     let networks = meshes.iter().flat_map(|mesh| &mesh.access.allow).flat_map(|rule| &rule.networks);
     for (label, items) in [
@@ -448,7 +439,7 @@ fn describe_bypasses(pods: &[MeshPod]) -> Option<String> {
         let text = pod.info.annotations.get(annotations::NOT_INTERCEPTED_HOSTS);
         let text = text.filter(|_| pod.mesh.capture == Some(MeshCapture::HostsFile));
         let skipped = text.into_iter().flat_map(|text| BypassedHostname::parse_list(text));
-        let names = skipped.map(|skipped| format!("{} ({})", skipped.name, skipped.reason.as_str()));
+        let names = skipped.map(|skipped| format!("{} ({})", skipped.name, skipped.reason.name()));
         names.chain(pod.mesh.truncated.then(|| "further Services".to_owned())).collect()
     })?;
     Some(format!(

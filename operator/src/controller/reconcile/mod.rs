@@ -49,20 +49,9 @@ const STALE_CACHE_REQUEUE_DELAY: Duration = Duration::from_secs(10);
 /// Timeout for deleting one unused object, so that it cannot use up the time of the whole sweep.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Determines when a successful job runs again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RequeueAction {
-    /// Run again after this delay, or earlier if a relevant object changes.
-    Requeue(Duration),
-    /// Run again only when a relevant object changes.
-    AwaitChange,
-}
-
-impl From<Option<Duration>> for RequeueAction {
-    fn from(delay: Option<Duration>) -> Self {
-        delay.map_or(Self::AwaitChange, Self::Requeue)
-    }
-}
+/// On success, holds the delay after which the job runs again, if any. A change of a relevant object runs it
+/// earlier.
+pub(super) type JobResult = Result<Option<Duration>, ReconcileError>;
 
 /// The kind of policy that a key identifies. It determines which object's status receives the result of a
 /// reconcile.
@@ -174,7 +163,7 @@ impl Reconciler {
     }
 
     /// Brings the objects and the status of one policy up to date.
-    pub(super) async fn reconcile(&self, key: &ObjectKey) -> Result<RequeueAction, ReconcileError> {
+    pub(super) async fn reconcile(&self, key: &ObjectKey) -> JobResult {
         let write =
             self.config_writer.write(key, &self.applier).await.map_err(ReconcileError::ReadAppliedConfig)?;
         let Some(ConfigWrite { policy, mut plan, result }) = write else {
@@ -208,11 +197,11 @@ impl Reconciler {
     }
 
     /// Brings only the ConfigMap of one policy up to date.
-    pub(super) async fn write_config(&self, key: &ObjectKey) -> Result<RequeueAction, ReconcileError> {
+    pub(super) async fn write_config(&self, key: &ObjectKey) -> JobResult {
         let write =
             self.config_writer.write(key, &self.applier).await.map_err(ReconcileError::ReadAppliedConfig)?;
         write.map(|write| write.result).transpose()?;
-        Ok(RequeueAction::AwaitChange)
+        Ok(None)
     }
 
     /// Deletes stale objects, then applies the desired ones except the ConfigMap. Continues after a failure
@@ -266,7 +255,7 @@ impl Reconciler {
         &self,
         key: &ObjectKey,
         report: Option<(&PolicyInfo, PolicyReport)>,
-    ) -> Result<RequeueAction, ReconcileError> {
+    ) -> JobResult {
         let merged = |(policy, report)| (policy, self.merge_with_combined_reports(key, report));
         match PolicyKind::from_key(key) {
             PolicyKind::Namespaced => {
@@ -279,7 +268,7 @@ impl Reconciler {
             // A ClusterSidecarPolicy owns no objects directly, so only its status is written.
             PolicyKind::Cluster(name) => return self.write_cluster_status(key, name).await,
         }
-        Ok(RequeueAction::AwaitChange)
+        Ok(None)
     }
 
     /// Forwards the report for a set of merged policies to their main policy. Pod counts are zeroed, because
@@ -316,12 +305,8 @@ impl Reconciler {
     }
 
     /// Writes the status of a ClusterSidecarPolicy once all of its namespaces have reported.
-    async fn write_cluster_status(
-        &self,
-        key: &ObjectKey,
-        name: &str,
-    ) -> Result<RequeueAction, ReconcileError> {
-        let Some(info) = self.index.policy_as_written(key) else { return Ok(RequeueAction::AwaitChange) };
+    async fn write_cluster_status(&self, key: &ObjectKey, name: &str) -> JobResult {
+        let Some(info) = self.index.policy_as_written(key) else { return Ok(None) };
         let namespaces = self.index.selected_namespaces(name);
         let (merged, is_current) = {
             let reports = self.reports.lock();
@@ -329,7 +314,7 @@ impl Reconciler {
             if all.map_or(0, BTreeMap::len) < namespaces.len() {
                 // Wait until every selected namespace has reported. Reports can be missing just after this
                 // replica becomes the leader.
-                return Ok(RequeueAction::AwaitChange);
+                return Ok(None);
             }
             let is_current = |namespace: &String| {
                 reports.generation(&ObjectKey::new(namespace, &key.name)) == Some(info.generation)
@@ -340,34 +325,31 @@ impl Reconciler {
         if !is_current {
             report.withdraw_confirmations();
         }
-        let mut recheck = RequeueAction::AwaitChange;
+        let mut recheck = None;
         if let Some(mesh) = info.policy.as_ref().ok().and_then(|policy| policy.spec.mesh.as_ref())
             && report.conditions.resolved_refs.status == ConditionStatus::True
             && let Some(update) = mesh::unused_accounts_condition(&mesh.access, key, &self.index)
         {
             report.conditions.resolved_refs = update;
-            recheck = RequeueAction::Requeue(UNUSED_ACCOUNT_REQUEUE_DELAY);
+            recheck = Some(UNUSED_ACCOUNT_REQUEUE_DELAY);
         }
-        let action = self.write_status(&info, &report).await?;
-        Ok(if action == RequeueAction::AwaitChange { recheck } else { action })
+        Ok(self.write_status(&info, &report).await?.or(recheck))
     }
 
     /// Writes the policy status.
     ///
     /// If this replica has just become the leader and the status is up to date, the write is deferred until
     /// the sidecars have been polled. That poll requeues the policy.
-    async fn write_status(
-        &self,
-        info: &PolicyInfo,
-        report: &PolicyReport,
-    ) -> Result<RequeueAction, ReconcileError> {
+    async fn write_status(&self, info: &PolicyInfo, report: &PolicyReport) -> JobResult {
         if report.awaiting_first_poll && is_status_current(info, report.pod_counts) {
-            return Ok(RequeueAction::AwaitChange);
+            return Ok(None);
         }
         let effective = effective_condition(&info.key, report, &self.index);
         let conditions = ConditionUpdates { effective, ..report.conditions.clone() };
-        let result = self.status_writer.write(info, report.pod_counts, &conditions).await;
-        result.map(RequeueAction::from).map_err(ReconcileError::WriteStatus)
+        self.status_writer
+            .write(info, report.pod_counts, &conditions)
+            .await
+            .map_err(ReconcileError::WriteStatus)
     }
 
     /// Returns `true` if the policy has eviction enabled, or its status still lists replacements in this
@@ -389,15 +371,12 @@ impl Reconciler {
     }
 
     /// Runs one eviction pass for the policy.
-    pub(super) async fn run_eviction_pass(
-        &self,
-        policy: &ObjectKey,
-    ) -> Result<RequeueAction, ReconcileError> {
+    pub(super) async fn run_eviction_pass(&self, policy: &ObjectKey) -> JobResult {
         if self.index.api_health.outage().is_any_stale() {
             // The watch cache is stale, so the cached pods may already have been replaced.
-            return Ok(RequeueAction::Requeue(STALE_CACHE_REQUEUE_DELAY));
+            return Ok(Some(STALE_CACHE_REQUEUE_DELAY));
         }
-        Ok(self.evictor.run_pass(policy, &self.index, &self.context.settings).await?.into())
+        Ok(self.evictor.run_pass(policy, &self.index, &self.context.settings).await?)
     }
 
     /// Returns the key of the policy object whose status tracks this policy's image rollout. Returns `None`
@@ -410,23 +389,23 @@ impl Reconciler {
     }
 
     /// Advances the policy's image rollout.
-    pub(super) async fn advance_rollout(&self, policy: &ObjectKey) -> Result<RequeueAction, ReconcileError> {
+    pub(super) async fn advance_rollout(&self, policy: &ObjectKey) -> JobResult {
         match self.index.policy_as_written(policy) {
-            Some(info) => Ok(self.rollouts.advance_rollout(&info, &self.context.settings).await?.into()),
-            None => Ok(RequeueAction::AwaitChange),
+            Some(info) => Ok(self.rollouts.advance_rollout(&info, &self.context.settings).await?),
+            None => Ok(None),
         }
     }
 
     /// Updates the status of every route whose status is out of date.
-    pub(super) async fn update_route_statuses(&self) -> Result<RequeueAction, ReconcileError> {
+    pub(super) async fn update_route_statuses(&self) -> JobResult {
         let statuses = route_status::changed_statuses(&self.index, &self.context.settings, Timestamp::now());
         route_status_writer::write_all(&self.client, statuses).await?;
-        Ok(RequeueAction::AwaitChange)
+        Ok(None)
     }
 
     /// Polls the policy's sidecars for the configuration that they run.
-    pub(super) async fn poll_sidecars(&self, policy: &ObjectKey) -> Result<RequeueAction, ReconcileError> {
-        Ok(self.status_poller.poll(policy, &self.index).await?.into())
+    pub(super) async fn poll_sidecars(&self, policy: &ObjectKey) -> JobResult {
+        Ok(self.status_poller.poll(policy, &self.index).await?)
     }
 
     pub(super) fn has_symptoms(&self, policy: &ObjectKey) -> bool {
@@ -434,15 +413,12 @@ impl Reconciler {
         reports.is_some_and(|reports| reports.by_pod.values().any(|status| status.has_symptoms))
     }
 
-    pub(super) async fn publish_problems(&self, namespace: &str) -> Result<RequeueAction, ReconcileError> {
-        Ok(self.problem_events.update(namespace, &self.index).await?.into())
+    pub(super) async fn publish_problems(&self, namespace: &str) -> JobResult {
+        Ok(self.problem_events.update(namespace, &self.index).await?)
     }
 
     /// Deletes the objects that no policy or pod needs any more.
-    pub(super) async fn sweep(
-        &self,
-        sweeper: &mut GarbageCollector,
-    ) -> Result<RequeueAction, ReconcileError> {
+    pub(super) async fn sweep(&self, sweeper: &mut GarbageCollector) -> JobResult {
         let (expired, next) = sweeper.collect_expired(&self.index, Instant::now());
         let mut result = Ok(next);
         let mut in_use_cache = HashMap::new();
@@ -477,7 +453,7 @@ impl Reconciler {
             Some(name) => self.index.cluster_policies.get(&ObjectKey::new("", name)).is_some(),
             None => self.index.policies.get(policy).is_some(),
         });
-        result.map(RequeueAction::from)
+        result
     }
 
     /// Deletes an object that no running pod uses. If the object grants cross-namespace access that has been

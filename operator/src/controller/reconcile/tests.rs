@@ -84,7 +84,7 @@ async fn reconcile_keeps_status_until_first_poll() {
     testing::add_pod(index, "a", "web", &[("sidecar.io/injected-policy", "data")]);
 
     let is_written = || requests.lock().iter().any(|(request, _)| request.ends_with("/status"));
-    assert_eq!(reconciler.reconcile(&key).await.unwrap(), RequeueAction::AwaitChange);
+    assert_eq!(reconciler.reconcile(&key).await.unwrap(), None);
     assert!(!is_written());
     let reports =
         SidecarReports::from_states(DesiredConfig::default(), &[("web", ConfigSyncState::Current)], true);
@@ -117,7 +117,7 @@ async fn reconcile_keeps_cluster_status_until_first_poll() {
 
     let is_written = async || {
         for key in [&namespace_key, &cluster_key] {
-            assert_eq!(reconciler.reconcile(key).await.unwrap(), RequeueAction::AwaitChange);
+            assert_eq!(reconciler.reconcile(key).await.unwrap(), None);
         }
         requests.lock().iter().any(|(request, _)| request.ends_with("/status"))
     };
@@ -155,19 +155,10 @@ async fn sweep_keeps_object_used_by_uncached_pod() {
             Reconciler::new(client, Arc::new(Index::default()), testing::context(), "one".to_owned());
         testing::add_config_map(&reconciler.index, "data", None);
         let mut sweeper = GarbageCollector::default();
-        let Ok(RequeueAction::Requeue(grace)) = reconciler.sweep(&mut sweeper).await else {
-            panic!("no grace period")
-        };
+        let Ok(Some(grace)) = reconciler.sweep(&mut sweeper).await else { panic!("no grace period") };
         tokio::time::advance(grace).await;
         let next = reconciler.sweep(&mut sweeper).await.unwrap();
-        assert_eq!(
-            next,
-            if is_deleted {
-                RequeueAction::AwaitChange
-            } else {
-                RequeueAction::Requeue(STALE_CACHE_REQUEUE_DELAY)
-            }
-        );
+        assert_eq!(next, if is_deleted { None } else { Some(STALE_CACHE_REQUEUE_DELAY) });
         let requests = requests.lock();
         let deleted = requests.iter().find(|(request, _)| request.starts_with("DELETE "));
         assert_eq!(deleted.is_some(), is_deleted, "a pod of policy {policy} exists");
@@ -186,9 +177,7 @@ async fn no_eviction_during_api_server_outage() {
     let (reconciler, _) = new_reconciler(json!({}));
     let key = ObjectKey::new("a", "data");
     testing::add_policy(&reconciler.index, "a", "data", "backends: [{addresses: ['10.0.0.1:80']}]");
-    for (lost, next) in
-        [(false, RequeueAction::AwaitChange), (true, RequeueAction::Requeue(STALE_CACHE_REQUEUE_DELAY))]
-    {
+    for (lost, next) in [(false, None), (true, Some(STALE_CACHE_REQUEUE_DELAY))] {
         reconciler.index.api_health.set_unreachable(lost);
         assert_eq!(reconciler.run_eviction_pass(&key).await.unwrap(), next);
     }
@@ -281,9 +270,7 @@ async fn sweep_deletes_revoked_rbac_despite_failure() {
         reconciler.index.owned_objects(kind).set(ObjectKey::new("b", "sidecar.a.data"), Some(owned_object()));
     }
     let mut sweeper = GarbageCollector::default();
-    let Ok(RequeueAction::Requeue(grace)) = reconciler.sweep(&mut sweeper).await else {
-        panic!("no grace period")
-    };
+    let Ok(Some(grace)) = reconciler.sweep(&mut sweeper).await else { panic!("no grace period") };
     tokio::time::advance(grace).await;
     reconciler.sweep(&mut sweeper).await.unwrap_err();
     assert_eq!(deletions(&requests), ["sidecar.a.data"; 2]);

@@ -61,23 +61,17 @@ impl MeshedPods {
 }
 
 /// Polls the admin port of sidecars for their status.
+#[derive(derive_ctor::ctor)]
 pub(super) struct StatusPoller {
     client: Client,
+    #[ctor(expr(ADMIN_PORT))]
     port: u16,
 }
 
 impl StatusPoller {
-    pub(super) fn new(client: Client) -> Self {
-        Self { client, port: ADMIN_PORT }
-    }
-
     /// Polls the policy's sidecars that are not known to run its configuration, or all of them if a full poll
     /// is due. Returns the delay until the next poll.
-    pub(super) async fn poll(
-        &self,
-        policy: &ObjectKey,
-        index: &Index,
-    ) -> Result<Option<Duration>, kube::Error> {
+    pub(super) async fn poll(&self, policy: &ObjectKey, index: &Index) -> kube::Result<Option<Duration>> {
         let pods = index.sidecar_pods(policy);
         let Some(desired) = index.desired_config(policy).filter(|_| !pods.is_empty()) else {
             index.record_reports(policy, None);
@@ -125,7 +119,7 @@ impl StatusPoller {
                 let exit = exit.filter(|problem| problem.severity == Severity::Error);
                 let exit =
                     exit.map(|problem| Impairment { text: problem.to_string(), lacks_identity: false });
-                let (mut state, since) = next_sync_state(report.as_ref(), &desired, last_status, now);
+                let (mut state, state_since) = next_sync_state(report.as_ref(), &desired, last_status, now);
                 if state == ConfigSyncState::Unresponsive && has_never_run {
                     state = ConfigSyncState::NotStarted;
                 }
@@ -142,18 +136,7 @@ impl StatusPoller {
                     || report.as_ref().is_some_and(|report| !report.0.problems.is_empty())
                     || mesh.as_ref().is_some_and(|mesh| mesh.has_failures || !mesh.plaintext.is_empty());
                 let problem = exit.or(report.and_then(|report| report.impairment()));
-                (
-                    uid,
-                    SidecarSyncStatus {
-                        pod,
-                        state,
-                        problem,
-                        has_symptoms,
-                        mesh,
-                        address,
-                        state_since: since,
-                    },
-                )
+                (uid, SidecarSyncStatus { pod, state, problem, has_symptoms, mesh, address, state_since })
             })
             .collect();
         let is_pending = by_pod.values().any(|status| status.state == ConfigSyncState::Pending);

@@ -168,7 +168,7 @@ async fn list_objects(
     index: &Index,
     namespaces: &[String],
     survey: &mut MeshSurvey,
-) -> Result<(), kube::Error> {
+) -> kube::Result<()> {
     for namespace in namespaces {
         survey.list_pods(&Api::namespaced(client.clone(), namespace), &ListParams::default()).await?;
         survey.set_policies(namespace, &index.effective_policies(namespace));

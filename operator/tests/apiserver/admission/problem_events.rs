@@ -76,8 +76,24 @@ async fn ended_problem_stays_on_its_deployment() -> Result<()> {
 
     set_sidecar_state(ns, json!({"running": {}})).await?;
     wait_for_event(ns, "ProblemEnded").await?;
-    let after = ns.cluster.plugin(&["check", "-n", &ns.name]).await?.require_success()?.stdout;
-    let note = format!("note  [{}] 0 min ago: The sidecar of web ran out of memory. Ended after", ns.name);
-    ensure!(after.contains(&note) && after.contains("Fix: Raise"), "{after}");
+    // The policy's condition follows the next poll of the sidecars, which may come after the Event.
+    eventually(TIMEOUT, "the policy recovers", async || {
+        let policy =
+            ns.kubectl(&["get", "sidecarpolicy", "web", "-o", "json"], "").await?.require_success()?;
+        let has_recovered = !policy.stdout.contains("OOMKilled");
+        if !has_recovered {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+        Ok(has_recovered.then_some(()))
+    })
+    .await?;
+    let checked = ns.cluster.plugin(&["check", "-n", &ns.name]).await?;
+    let after = checked.stdout;
+    ensure!(checked.exit_code == Some(0), "{after}");
+    let note = |minutes| {
+        format!("note  [{}] {minutes} min ago: The sidecar of web ran out of memory. Ended after", ns.name)
+    };
+    ensure!((0..=2).any(|minutes| after.contains(&note(minutes))) && after.contains("Fix: Raise"), "{after}");
+    ensure!(after.contains("Affected: Deployment web."), "{after}");
     Ok(())
 }

@@ -126,6 +126,7 @@ policy:
   http:
   - [cache.caSecret cache.local.directory, {cache: {caSecret: *secret, local: {directory: /a}}}]
   - [cache.immutable, {cache: {immutable: ['*.parquet']}}]
+  - [cache.zones, {cache: {zones: Separate}}]
   - [cache.publicPrefixes, {hostnames: [a.test], cache: {publicPrefixes: [/a]}}]
   - [tls.identity, {tls: {identity: {accounts: [a/b]}}}]
   - ['', {trafficDistribution: PreferSameZone, routes: [{name: r, backendRefs: [{name: web, port: 80}]}]}]

@@ -21,6 +21,7 @@ secure: {ports: [{name: http, port: 80, targetPort: 8443}]}
 declared: {ports: [{name: main, port: 9000, appProtocol: kubernetes.io/h2c}]}
 opaque: {ports: [{name: http, port: 9001, appProtocol: https}]}
 h2: {ports: [{name: http2, port: 9002}]}
+weed: {ports: [{name: http-s3-compat, port: 9000}, {name: http-master, port: 9333}]}
 statsd: {ports: [{port: 8125, protocol: UDP}]}
 peers: {clusterIP: None, ports: [{name: http, port: 80}]}
 alias: {type: ExternalName, externalName: example.com, ports: [{name: http, port: 80}]}
@@ -64,6 +65,8 @@ const CASES: &[(&str, &str, &str)] = &[
         "command line of app",
     ),
     ("sh -c 'curl \"http://api/\"; exec app'", "http api:80", ""),
+    ("mysqladmin ping -h mysql", "tcp mysql:3306", "command line of app"),
+    ("curl -H cart: http://api/", "http api:80", ""),
     ("URL=http://api.open/", "http api.open:80", ""),
     // The benefit that each suggested listener names.
     ("URL=http://api/", "http api:80", "# balances each request"),
@@ -71,12 +74,15 @@ const CASES: &[(&str, &str, &str)] = &[
     ("CACHE=redis://plain:8080", "tcp plain:8080", "health: {redis: {}}"),
     ("CACHE=rediss://plain:8080", "none plain:8080", "only what the Service does"),
     ("S3_ENDPOINT=http://plain:8080", "http plain:8080", "cache: {}"),
+    ("STORE_HOST=weed STORE_PORT=9000", "http weed:9000", "cache: {}"),
+    ("STORE_HOST=weed STORE_PORT=9333", "http weed:9333", "# balances each request"),
     ("S3_ENDPOINT=https://plain:8080", "none plain:8080", "add `s3`"),
     ("ENDPOINT=https://s3.eu-west-1.amazonaws.com", "", "add `s3`"),
     ("DATA=s3://api/a", "", "add `s3`"),
     ("run --store=dnssrv+_grpc._tcp.peers.shop.svc", "", "headless"),
     ("run --store=dns+cart:7070", "none cart:7070", "looks up the servers itself"),
     ("DB_HOST=%HOST%", "", "DB_HOST has an address in an unknown form"),
+    ("until nc -z -w 2 api 80", "", "command line of app has an address in an unknown form"),
     // Doubts about plaintext HTTP.
     ("URL=https://api:80/", "none api:80", "not plaintext HTTP"),
     ("A=http://api B=tls://api:80 C=http://api", "none api:80", ""),
@@ -85,6 +91,9 @@ const CASES: &[(&str, &str, &str)] = &[
     ("ADDR=h2:9002", "none h2:9002", "needs an appProtocol"),
     ("CART_ADDR=cart:7070 CART_USE_TLS=true", "none cart:7070", "CART_USE_TLS may turn TLS on"),
     ("CART_ADDR=cart:7070 CART_USE_TLS=false", "http cart:7070", ""),
+    ("CART_ADDR=cart:7070 CART_SECURE=true", "none cart:7070", "CART_SECURE may turn TLS on"),
+    ("CART_ADDR=cart:7070 CART_SECURE=false DB_TLS_CA_PATH=/ca", "http cart:7070", ""),
+    ("CART_ADDR=cart:7070 COOKIE_SECURE=false TLS_CA_PATH=/ca", "none cart:7070", "TLS_CA_PATH may turn"),
     ("HTTPS_PROXY=http://plain:8080 NO_PROXY=api.shop.svc", "none plain:8080", "forward proxy"),
     // These addresses are left alone.
     ("POSTGRES_DB=db FILE=sqlite:///db BUCKET=s3://api/a AT=12:30", "", "gets no policy"),
@@ -268,6 +277,22 @@ async fn reads_mounted_files_and_probes() -> Result<()> {
             ensure!(output.contains(note), "{note}: {output}");
         }
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn reads_nginx_upstreams_and_only_mounted_keys() -> Result<()> {
+    let files = json!({
+        "nginx.conf": "upstream core {\n  server api max_fails=3;\n}\nserver {\n  server_tokens off;\n}\n",
+        "unused.conf": "url = http://plain:8080",
+    });
+    let mut web = deployment("web", json!({}));
+    web["spec"]["template"]["spec"]["volumes"] =
+        json!([{"name": "a", "configMap": {"name": "files", "items": [{"key": "nginx.conf", "path": "a"}]}}]);
+    let config_map = json!({"kind": "ConfigMap", "metadata": {"name": "files"}, "data": files});
+    let output = suggest(&Workstation::new().await?, &[web, config_map])?;
+    assert_eq!(describe_listeners(&output)?, "http api:80", "{output}");
+    ensure!(!output.contains("Left alone"), "{output}");
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use crds::config::ClaimHeader;
 use percent_encoding::percent_encode_byte;
 use serde_json::{Map, Value};
+use sidecar_http_types::message::write_header_line;
 
 /// The header that lists the user's groups. Applications split it at commas, so even a single value is
 /// escaped as a list item.
@@ -82,9 +83,7 @@ impl Claims {
                 }
             };
             if !value.is_empty() {
-                for part in [header, ": ", &value, "\r\n"] {
-                    lines.extend_from_slice(part.as_bytes());
-                }
+                write_header_line(&mut lines, header, value);
             }
         }
         lines

@@ -15,7 +15,7 @@ use crds::config::ExternalAuth;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use sidecar_base::problem::{Problem, REPORT_BUG_REMEDY};
 use sidecar_http_types::{
-    message::{CLIENT_ID_HEADER, is_equivalent_header_name},
+    message::{CLIENT_ID_HEADER, is_equivalent_header_name, write_header_line},
     reply::{HTML_CONTENT_TYPE, LocalReply, Rejection, TEXT_CONTENT_TYPE},
 };
 use sidecar_net::remote::{RemoteEndpoint, RequestSpec};
@@ -124,9 +124,7 @@ impl ExtAuthzClient {
         for header in &self.settings.response_headers {
             for value in response.headers().get_all(header.as_str()) {
                 name = name.or_else(|| Some(String::from_utf8_lossy(value.as_bytes())));
-                for part in [header.as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
-                    lines.extend_from_slice(part);
-                }
+                write_header_line(&mut lines, header, value);
             }
         }
         let client = AuthorizedClient::new(name.as_deref(), AuthMethod::External(Arc::clone(&self.settings)));

@@ -75,12 +75,12 @@ pub struct Authenticator {
     ext_authz: Option<ExtAuthzClient>,
     rules: Arc<AllowRules>,
     /// Headers that pass the client's identity to backends. They are stripped from incoming requests.
-    identity_headers: Vec<String>,
+    pub identity_headers: Vec<String>,
     /// The headers to remove from incoming requests: `identity_headers`, followed by the JWT header if the
     /// token is not forwarded.
     stripped_headers: Vec<String>,
     /// Headers that carry API keys and tokens.
-    credential_headers: Vec<String>,
+    pub credential_headers: Vec<String>,
 }
 
 /// All inputs to an authenticator's decisions. Two snapshots are equal if nothing changed between them.
@@ -129,9 +129,7 @@ impl Authenticator {
         let ext_authz = ext_authz.and_then(|ext_authz| {
             ok_or_record(&mut problems, "external", ExtAuthzClient::new(ext_authz, &stores.key_sets))
         });
-        if !problems.is_empty() {
-            return Err(problems);
-        }
+        problems.is_empty().ok_or(problems)?;
         let claims = jwt.iter().flat_map(|jwt| &jwt.claim_headers).map(|claim| claim.header.clone());
         let oidc_headers = oidc_client.iter().flat_map(|oidc_client| oidc_client.identity_headers());
         let ext_authz_headers = settings.external.iter().flat_map(|service| service.response_headers.clone());
@@ -157,11 +155,6 @@ impl Authenticator {
         })
     }
 
-    /// Returns the headers that carry API keys and tokens.
-    pub fn credential_headers(&self) -> &[String] {
-        &self.credential_headers
-    }
-
     /// Returns the request headers that must not reach the backend. `Authorization` is kept if it holds a
     /// request signature instead of a bearer token.
     pub fn headers_to_strip(&self, request: &RequestHead) -> &[String] {
@@ -172,11 +165,6 @@ impl Authenticator {
             && request.signature().is_in_authorization()
             && request.fields.get_all(token_header).all(|value| strip_bearer_prefix(value).is_none());
         if is_signature { &self.identity_headers } else { &self.stripped_headers }
-    }
-
-    /// Returns the headers that pass the client's identity to backends. Clients cannot set them.
-    pub fn identity_headers(&self) -> &[String] {
-        &self.identity_headers
     }
 
     /// Returns the `Cookie` value without the OIDC cookies, or `None` if the request has no OIDC cookies.

@@ -31,13 +31,9 @@ impl Backoff {
 /// Full-jitter backoff that avoids a thundering herd, such as thousands of watches reconnecting after an API
 /// server restart. Each delay is random within a window that starts at 5 s and doubles after every failure,
 /// up to 30 s.
+#[derive(educe::Educe)]
+#[educe(Default(expression = Self(Self::INITIAL_WINDOW)))]
 pub struct FullJitterBackoff(Duration);
-
-impl Default for FullJitterBackoff {
-    fn default() -> Self {
-        Self(Self::INITIAL_WINDOW)
-    }
-}
 
 impl FullJitterBackoff {
     const INITIAL_WINDOW: Duration = Duration::from_secs(5);

@@ -50,18 +50,13 @@ pub fn record_activity() {
     ACTIVITY.record();
 }
 
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default(expression = Self::new(&ACTIVITY)))]
 pub struct HousekeepingTimer {
     activity: &'static Activity,
     notifications: watch::Receiver<()>,
     active_ticks_left: u8,
     deadline: Instant,
-}
-
-impl Default for HousekeepingTimer {
-    fn default() -> Self {
-        Self::new(&ACTIVITY)
-    }
 }
 
 impl HousekeepingTimer {

@@ -28,9 +28,7 @@ impl<const N: usize> MinuteWindow<N> {
             self.steps.push_back((Instant::now(), self.totals));
         }
         self.totals = totals;
-        while self.steps.front().is_some_and(|(start, _)| start.elapsed() >= LENGTH) {
-            self.steps.pop_front();
-        }
+        while self.steps.pop_front_if(|(start, _)| start.elapsed() >= LENGTH).is_some() {}
         let earlier = self.steps.front().map_or(totals, |(_, earlier)| *earlier);
         array::from_fn(|index| totals[index].saturating_sub(earlier[index]))
     }

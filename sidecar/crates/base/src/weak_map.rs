@@ -1,4 +1,4 @@
-//! A map of weak references to shared values. A value is dropped when its last user releases it.
+//! Collections of weak references to shared values. A value is dropped when its last user releases it.
 
 use std::{
     collections::HashMap,
@@ -8,14 +8,9 @@ use std::{
 
 use parking_lot::Mutex;
 
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub struct WeakMap<K, V>(Mutex<HashMap<K, Weak<V>>>);
-
-impl<K, V> Default for WeakMap<K, V> {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
 
 impl<K: Eq + Hash, V> WeakMap<K, V> {
     /// Returns the value for `key`, creating it if it is not in use. The map stays locked while `create`
@@ -44,6 +39,28 @@ impl<K: Eq + Hash, V> WeakMap<K, V> {
     /// Returns the values that are still in use.
     pub fn live_values(&self) -> Vec<Arc<V>> {
         self.0.lock().values().filter_map(Weak::upgrade).collect()
+    }
+}
+
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
+pub struct WeakList<T: ?Sized>(Mutex<Vec<Weak<T>>>);
+
+impl<T: ?Sized> WeakList<T> {
+    pub const fn new() -> Self {
+        Self(Mutex::new(Vec::new()))
+    }
+
+    /// Appends `value`, and forgets the values that have been dropped.
+    pub fn push(&self, value: &Arc<T>) {
+        let mut values = self.0.lock();
+        values.retain(|value| value.strong_count() > 0);
+        values.push(Arc::downgrade(value));
+    }
+
+    /// Returns the values that are still in use, oldest first.
+    pub fn live_values(&self) -> Vec<Arc<T>> {
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }
 

@@ -35,9 +35,11 @@ pub const KV_VOLUME_KEY_FILE: &str = "kv.key";
 const BACKEND_SET_FILE_PREFIX: &str = "set-";
 
 /// An optional directory for state that persists across restarts.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, derive_ctor::ctor)]
 pub struct StateDir {
+    /// If `None`, nothing is persisted.
     path: Option<PathBuf>,
+    #[ctor(default)]
     write_failed: AtomicBool,
 }
 
@@ -51,11 +53,6 @@ struct PersistedBackendSet {
 }
 
 impl StateDir {
-    /// If `path` is `None`, nothing is persisted.
-    pub fn new(path: Option<PathBuf>) -> Self {
-        Self { path, write_failed: AtomicBool::new(false) }
-    }
-
     /// Creates the directory, for callers that need it before the first save.
     pub fn create_dir(&self) {
         if let Some(path) = &self.path {

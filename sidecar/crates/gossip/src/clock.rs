@@ -44,8 +44,9 @@ impl Timestamp {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, getset::CopyGetters)]
 pub(crate) struct HybridClock {
+    #[getset(get_copy = "pub(crate)")]
     last_timestamp: Timestamp,
     /// Monotonic time of the last reading. `None` until the clock is first read.
     last_read_at: Option<Duration>,
@@ -82,10 +83,6 @@ impl HybridClock {
         let ahead = Timestamp(self.last_timestamp.0.saturating_add(half_elapsed))
             .min(MAX_TIMESTAMP_FROM_ELAPSED_TIME);
         latest.max(ahead)
-    }
-
-    pub(crate) fn last_timestamp(&self) -> Timestamp {
-        self.last_timestamp
     }
 
     /// Returns how many milliseconds this clock is ahead of the wall clock.

@@ -1,17 +1,16 @@
 //! The last-writer-wins order of writes: by timestamp, then boot ID, then content hash. It is a strict total
 //! order that all nodes share, so the same write wins regardless of arrival order.
 
-use std::{
-    fmt::{self, Display, Formatter},
-    str::FromStr,
-};
+use std::str::FromStr;
 
 use crate::clock::Timestamp;
 
 /// Uniquely identifies a write. It is the same on all nodes, so it serves as a strong ETag.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{:016x}{boot_id:016x}{content_hash:016x}", timestamp.0)]
 pub struct Version {
-    pub(crate) timestamp: Timestamp,
+    /// The hybrid clock time of the write.
+    pub timestamp: Timestamp,
     /// Random ID of the process that made the write. A renewal raises it instead of the timestamp.
     pub(crate) boot_id: u64,
     /// Keyed hash of the value, or [`TOMBSTONE_HASH`].
@@ -47,17 +46,6 @@ impl Version {
 
     pub(crate) fn is_tombstone(self) -> bool {
         self.content_hash == TOMBSTONE_HASH
-    }
-
-    /// Returns the hybrid clock time of the write.
-    pub fn timestamp(self) -> Timestamp {
-        self.timestamp
-    }
-}
-
-impl Display for Version {
-    fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:016x}{:016x}{:016x}", self.timestamp.0, self.boot_id, self.content_hash)
     }
 }
 

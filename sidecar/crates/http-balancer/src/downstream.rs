@@ -9,7 +9,10 @@ use std::{
 };
 
 use futures::FutureExt;
-use sidecar_http_types::message::{BadRequest, Framing, RequestHead};
+use sidecar_http_types::{
+    message::{BadRequest, Framing, RequestHead},
+    peer::DownstreamPeer,
+};
 use sidecar_net::{DeadlineTimer, buffer::SMALL_BUFFER_SIZE};
 use tokio::{
     io::AsyncWrite,
@@ -19,7 +22,7 @@ use tokio::{
 use super::{
     context::{CLIENT_GONE, RequestContext},
     settings::{ExpiredTimeout, Timeouts, TotalTimeoutSetting},
-    stream::{BufferedStream, HalfCloseProbe, NextOutput, Transport},
+    stream::{BufferedStream, HalfCloseProbe, MirroredBody, NextOutput, Transport},
 };
 
 /// How long to wait for the body of an error response in order to classify it.
@@ -27,11 +30,13 @@ const ERROR_BODY_PEEK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The client side of a request: an HTTP/1.1 connection, an HTTP/2 stream, or the source of a mirrored
 /// request.
+#[derive(getset::Setters)]
 pub(crate) struct Downstream {
     pub(crate) stream: BufferedStream,
     pub(crate) deadlines: Deadlines,
     /// Set while a response is partially sent. The connection is then reset on drop, so that the response
     /// does not look complete.
+    #[getset(set = "pub(crate)")]
     response_in_progress: bool,
     /// Whether the client has shut down its sending side.
     pub(crate) half_closed: bool,
@@ -69,6 +74,15 @@ impl Downstream {
         }
     }
 
+    /// Creates the client of a request without a body that the sidecar sends for `peer`.
+    pub(crate) fn detached(timeouts: Timeouts, peer: Rc<DownstreamPeer>) -> Self {
+        Self::new(
+            timeouts,
+            Transport::Mirrored(Box::new(MirroredBody::empty())),
+            RequestContext::for_peer(peer),
+        )
+    }
+
     /// Waits until the HTTP/2 connection assigns the next request to this reusable stream handler.
     pub(crate) fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match &mut self.stream.transport {
@@ -104,10 +118,6 @@ impl Downstream {
         self.deadlines.timeouts.pings_extend_idle_timeout
             && answers_pings(&self.stream)
             && backend.is_none_or(answers_pings)
-    }
-
-    pub(crate) fn set_response_in_progress(&mut self, responding: bool) {
-        self.response_in_progress = responding;
     }
 
     /// Waits for the client to disconnect after it has sent its whole request. With `allow_half_close`, EOF
@@ -184,7 +194,7 @@ impl Downstream {
             && backend.is_flushed()
         {
             // Reading the response reports any failure.
-            self.has_forwarded_eof = Pin::new(backend).poll_shutdown(context).is_ready();
+            self.has_forwarded_eof = Pin::new(&mut backend.transport).poll_shutdown(context).is_ready();
         }
     }
 

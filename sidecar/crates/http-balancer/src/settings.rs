@@ -1,6 +1,6 @@
 //! Listener settings that requests use and that can change while the listener is running.
 
-use std::{fmt, net::IpAddr, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use crds::{
     config::{
@@ -66,7 +66,8 @@ pub(super) enum TotalTimeoutSetting {
 }
 
 /// An expired timeout, with the name of the setting that controls it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{limit:?} ({setting_name})")]
 pub(super) struct ExpiredTimeout {
     pub(super) limit: Duration,
     setting_name: &'static str,
@@ -77,12 +78,6 @@ impl ExpiredTimeout {
         let fix = format!("find out why the backend is slow, or raise {}", self.setting_name);
         Cause::new(Code::CallsNotDelivered, format!("no response within {self}"), fix)
             .unless(OwnFault::CpuThrottled)
-    }
-}
-
-impl fmt::Display for ExpiredTimeout {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} ({})", self.limit, self.setting_name)
     }
 }
 

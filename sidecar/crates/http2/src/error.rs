@@ -70,20 +70,20 @@ pub enum PeerLimit {
 }
 
 /// A connection error. The GOAWAY frame that reports it to the peer is already queued in the output.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, derive_ctor::ctor)]
 #[error("{reason}: {cause}")]
+#[ctor(pub(crate) new)]
 pub struct Error {
     pub reason: Reason,
     pub cause: &'static str,
     /// The limit that the peer exceeded, or `None` if it violated the protocol.
+    #[ctor(default)]
     pub limit: Option<PeerLimit>,
 }
 
-impl Error {
-    pub(crate) fn new(reason: Reason, cause: &'static str) -> Self {
-        Self { reason, cause, limit: None }
-    }
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
+impl Error {
     pub(crate) fn protocol(cause: &'static str) -> Self {
         Self::new(Reason::PROTOCOL_ERROR, cause)
     }

@@ -1,6 +1,6 @@
 //! Frames (RFC 9113, 4 and 6).
 
-use crate::error::{Error, Reason};
+use crate::error::{Error, Reason, Result};
 
 /// The client connection preface (RFC 9113, 3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -74,7 +74,7 @@ pub(crate) fn write_u32_frame(out: &mut Vec<u8>, kind: u8, stream: u32, value: u
 }
 
 /// Parses a payload that consists of a single `u32`.
-pub(crate) fn parse_u32_payload(payload: &[u8]) -> Result<u32, Error> {
+pub(crate) fn parse_u32_payload(payload: &[u8]) -> Result<u32> {
     match payload.try_into() {
         Ok(bytes) => Ok(u32::from_be_bytes(bytes)),
         Err(_) => Err(Error::new(Reason::FRAME_SIZE_ERROR, "invalid payload length for frame type")),
@@ -82,10 +82,7 @@ pub(crate) fn parse_u32_payload(payload: &[u8]) -> Result<u32, Error> {
 }
 
 /// Returns the header block fragment of a HEADERS frame and its stream dependency, if any.
-pub(crate) fn parse_headers_payload(
-    header: FrameHeader,
-    mut payload: &[u8],
-) -> Result<(&[u8], Option<u32>), Error> {
+pub(crate) fn parse_headers_payload(header: FrameHeader, mut payload: &[u8]) -> Result<(&[u8], Option<u32>)> {
     let too_short = || Error::new(Reason::FRAME_SIZE_ERROR, "HEADERS frame is too short");
     let mut padding = 0;
     if header.has_flag(PADDED) {

@@ -27,7 +27,7 @@ const MAX_DISCARDED_HEADER_BYTES: usize = 3 * MAX_HEADER_LIST_BYTES;
 pub(crate) struct HeaderListOverflow;
 
 /// Decoded request headers, response headers or trailers.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, getset::CopyGetters)]
 pub struct DecodedHead {
     /// One HTTP/1.1 header line per field, starting with the pseudo-headers.
     pub(crate) buffer: Vec<u8>,
@@ -48,7 +48,11 @@ pub struct DecodedHead {
     decoded_field_count: usize,
     /// How many more bytes of excess fields may be discarded.
     remaining_discardable_bytes: usize,
+    #[getset(get_copy = "pub(crate)")]
     content_length: Option<u64>,
+    /// Whether fields were dropped for exceeding the limits. Such a request should be rejected with
+    /// 431.
+    #[getset(get_copy = "pub")]
     is_too_large: bool,
     is_malformed: bool,
 }
@@ -334,16 +338,6 @@ impl DecodedHead {
 
     pub(crate) fn is_valid_trailers(&self) -> bool {
         !self.is_malformed && self.present_pseudo_headers == 0
-    }
-
-    pub(crate) fn content_length(&self) -> Option<u64> {
-        self.content_length
-    }
-
-    /// Returns `true` if fields were dropped for exceeding the limits. Such a request should be rejected with
-    /// 431.
-    pub fn is_too_large(&self) -> bool {
-        self.is_too_large
     }
 
     fn has_pseudo_header(&self, pseudo: PseudoHeader) -> bool {

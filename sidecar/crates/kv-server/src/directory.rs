@@ -73,7 +73,7 @@ impl From<&DirectoryError> for Problem {
 /// may block on the disk.
 #[derive(Debug, Clone)]
 pub(super) struct SnapshotDir {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     /// Holds the directory's file lock. `None` if the file system does not support locks or is not writable.
     _lock: Option<Arc<File>>,
     state: Arc<Mutex<SnapshotDirState>>,
@@ -132,10 +132,6 @@ impl SnapshotDir {
             Some(key) => Box::new(key.reader(file)),
             None => Box::new(file),
         })
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        &self.path
     }
 
     fn state(&self) -> MutexGuard<'_, SnapshotDirState> {

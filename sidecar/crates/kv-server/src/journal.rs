@@ -75,9 +75,9 @@ impl Journal {
     pub(super) fn set_directory(&self, directory: Option<&SnapshotDir>, node: &mut Node) {
         node.set_journaling(directory.is_some());
         self.rotate();
-        let current = directory.map(|directory| (directory.path().to_owned(), directory.key.clone()));
+        let current = directory.map(|directory| (directory.path.to_owned(), directory.key.clone()));
         if self.directory.replace(current).map(|(path, _)| path).as_deref()
-            != directory.map(SnapshotDir::path)
+            != directory.map(|directory| &*directory.path)
         {
             // Forget the journals in the old directory so that they are never removed. No snapshot in that
             // directory includes their deletions.

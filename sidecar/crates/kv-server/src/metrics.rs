@@ -29,16 +29,14 @@ use super::{
 
 const MAX_FORWARDED_FAULTS: usize = 4096;
 
-crds::named_enum! {
-    /// The type of a client request.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(super) enum Operation {
-        Get = "get",
-        Put = "put",
-        Delete = "delete",
-        List = "list",
-        Watch = "watch",
-    }
+/// The type of a client request.
+#[crds::apply(crds::named_enum!)]
+pub(super) enum Operation {
+    Get = "get",
+    Put = "put",
+    Delete = "delete",
+    List = "list",
+    Watch = "watch",
 }
 
 /// The counters of one store.

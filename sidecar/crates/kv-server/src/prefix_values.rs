@@ -70,9 +70,7 @@ pub(super) async fn publish_snapshots<T: PartialEq>(
 fn read(node: &Node, prefix: &str) -> PrefixValues {
     let page = node.list_keys(prefix.as_bytes(), None, MAX_KEYS);
     let bytes: usize = page.keys.iter().map(|info| info.key.len() + info.size).sum();
-    if page.next_cursor.is_some() || bytes > MAX_MEBIBYTES << 20 {
-        return Err(PrefixTooLarge);
-    }
+    (page.next_cursor.is_none() && bytes <= MAX_MEBIBYTES << 20).ok_or(PrefixTooLarge)?;
     let entries = page.keys.iter().filter_map(|info| {
         let name = String::from_utf8_lossy(&info.key[prefix.len()..]).into_owned();
         Some((name, Bytes::copy_from_slice(node.get(&info.key)?.bytes)))

@@ -44,7 +44,7 @@ pub(super) fn restore(directory: &SnapshotDir, settings: &NodeSettings, now: Now
         directory.record_journal_load(path, result);
     }
     if let Some(node) = node.as_ref().filter(|_| has_snapshot) {
-        let directory = directory.path().display();
+        let directory = directory.path.display();
         tracing::info!(%directory, keys = node.status(now).keys, "restored key-value store from snapshot");
     }
     node.unwrap_or_else(|| Node::new(settings.clone(), now))

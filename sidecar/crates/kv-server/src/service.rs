@@ -68,9 +68,11 @@ impl From<&KvError> for Problem {
 }
 
 /// Manages the lifecycle of the optional key-value store.
-#[derive(Default)]
+#[derive(Default, getset::WithSetters)]
 pub struct KvService {
     metrics: KvMetrics,
+    /// The source of the certificates presented to peers: the sidecar's identity, or watched files.
+    #[getset(set_with = "pub")]
     tls: tls::TlsStore,
     state_dir: Arc<StateDir>,
     /// Where a store without snapshots keeps its data across restarts of the sidecar.
@@ -107,11 +109,6 @@ pub struct PreparedKvConfig {
 impl KvService {
     pub fn new(metrics: KvMetrics) -> Self {
         Self { metrics, ..Self::default() }
-    }
-
-    /// Sets the source of the certificates presented to peers: the sidecar's identity, or watched files.
-    pub fn with_tls(self, tls: tls::TlsStore) -> Self {
-        Self { tls, ..self }
     }
 
     /// Sets the state directory, in which the store persists its clock across restarts.
@@ -225,7 +222,7 @@ impl KvService {
         let (listen_socket, queues) = ListenSocket::open(name, &address, &running.workers)?;
         let connections = Arc::<AtomicUsize>::default();
         for queue in queues {
-            running.store.send(match socket.role() {
+            running.store.send(match socket.role {
                 KvSocketRole::Clients => {
                     StoreCommand::ServeClients(Protocol::Http, queue, Arc::clone(&connections))
                 }
@@ -287,7 +284,8 @@ impl RunningStore {
         let thread_stats = Arc::clone(&stats);
         if let Some(worker) = workers.worker_handles().first() {
             worker.run(move || {
-                let clock = PersistedClock::open(&state, directory.as_ref().map(SnapshotDir::path));
+                let clock =
+                    PersistedClock::open(&state, directory.as_ref().map(|directory| &*directory.path));
                 let local =
                     LocalStore::new(settings.node_settings(), directory.as_ref(), clock, thread_stats);
                 local.publish_status();

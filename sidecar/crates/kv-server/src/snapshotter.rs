@@ -151,7 +151,7 @@ impl Snapshotter {
         if snapshot::merge_directory_into_store(&self.local_store, &directory).await.is_err() {
             return Ok(None);
         }
-        self.local_store.set_clock_directory(directory.path()).await;
+        self.local_store.set_clock_directory(&directory.path).await;
         self.local_store.journal.set_directory(Some(&directory), &mut self.local_store.node());
         Ok(Some(directory))
     }

@@ -181,16 +181,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn omits_agreement_without_connected_peers() {
-        let text = |connected: usize| {
-            let peers = serde_json::json!({"known": 2, "connected": connected, "agreeing": 1.0, "clockSkewSeconds": 0.0, "clockLeadSeconds": 0.0});
+    fn states_agreement_only_if_all_connected_peers_agree() {
+        let text = |connected: usize, agreeing: f64| {
+            let peers = serde_json::json!({"known": 2, "connected": connected, "agreeing": agreeing, "clockSkewSeconds": 0.0, "clockLeadSeconds": 0.0});
             let status = serde_json::json!({
                 "group": "a", "state": "Synced", "keys": 1, "usedBytes": 1, "maxBytes": 100, "revision": 1, "peers": peers,
                 "stalenessSeconds": null, "unsharedWrites": 0, "tombstoneBytes": 0, "problems": [],
             });
             serde_json::from_value::<KvStatus>(status).unwrap().to_string()
         };
-        assert!(text(2).contains("2 known, 2 connected, 100 % of them"), "{}", text(2));
-        assert!(text(0).contains("2 known, none connected\n"), "{}", text(0));
+        for (text, expected) in [
+            (text(2, 1.0), "2 known, 2 connected, 100 % of them"),
+            (text(2, 0.0), "2 known, 2 connected, syncing\n"),
+            (text(0, 1.0), "2 known, none connected\n"),
+        ] {
+            assert!(text.contains(expected), "{text}");
+        }
     }
 }

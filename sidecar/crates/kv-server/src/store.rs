@@ -15,7 +15,8 @@ use super::{
 };
 
 /// Reads and writes the store from any thread. Clones refer to the same store, and do not keep it running.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_ctor::ctor)]
+#[ctor(pub(super) new)]
 pub struct KvHandle {
     commands: mpsc::UnboundedSender<StoreCommand>,
 }
@@ -26,10 +27,6 @@ pub struct KvHandle {
 pub struct StoreClosed;
 
 impl KvHandle {
-    pub(super) fn new(commands: mpsc::UnboundedSender<StoreCommand>) -> Self {
-        Self { commands }
-    }
-
     /// Returns the value of `key`, if any.
     pub async fn get(&self, key: &str) -> Result<Option<Arc<[u8]>>, StoreClosed> {
         let key: Box<str> = key.into();

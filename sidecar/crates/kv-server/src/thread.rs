@@ -267,7 +267,7 @@ impl StoreThread {
                 self.local_store.replace_node(node, directory.as_ref()).await;
             }
             let configured_path = settings.snapshot.as_ref().map(|snapshot| snapshot.directory.as_path());
-            let directory = directory.filter(|directory| Some(directory.path()) == configured_path);
+            let directory = directory.filter(|directory| Some(directory.path.as_path()) == configured_path);
             self.configure_snapshots(settings.snapshot, directory);
         }
         self.local_store.set_max_size(settings.max_size);

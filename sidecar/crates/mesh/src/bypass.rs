@@ -5,12 +5,15 @@ use std::{
     collections::HashSet,
     fs::File,
     io::{BufRead, BufReader},
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     sync::Arc,
 };
 
 use crds::mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport, MeshCapture};
-use sidecar_net::memory::{self, MemoryLevel};
+use sidecar_net::{
+    memory::{self, MemoryLevel},
+    parse_proc_net_address,
+};
 use tokio::task::spawn_blocking;
 
 use super::MeshState;
@@ -99,20 +102,9 @@ fn read_sockets() -> impl Iterator<Item = SocketEntry> {
 
 fn parse_line(line: &str) -> Option<SocketEntry> {
     let mut fields = line.split_whitespace().skip(1);
-    let local = parse_address(fields.next()?)?;
-    let remote = parse_address(fields.next()?)?;
+    let local = parse_proc_net_address(fields.next()?)?;
+    let remote = parse_proc_net_address(fields.next()?)?;
     Some(SocketEntry { local, remote, state: u8::from_str_radix(fields.next()?, 16).ok()? })
-}
-
-/// Parses `ADDRESS:PORT` in hex. The kernel prints each 32-bit word of the address in host byte order.
-fn parse_address(text: &str) -> Option<SocketAddr> {
-    let (address, port) = text.split_once(':')?;
-    let bytes = hex::decode(address).ok()?;
-    let words = bytes.as_chunks().0.iter().map(|word| u32::from_be_bytes(*word));
-    let octets: Vec<u8> = words.flat_map(u32::to_ne_bytes).collect();
-    let ipv4 = <[u8; 4]>::try_from(&octets[..]).map(IpAddr::from);
-    let ip = ipv4.or_else(|_| <[u8; 16]>::try_from(&octets[..]).map(IpAddr::from)).ok()?;
-    Some(SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ pub use self::{
 
 /// The runtime's handle to the mesh. Dropping it closes all of the mesh's connections.
 pub struct Mesh {
-    state: Arc<MeshState>,
+    pub state: Arc<MeshState>,
     identity: WorkloadIdentity,
     tunnel_socket: ListenSocket,
     outbound_queue: ListenSocket,
@@ -106,10 +106,6 @@ impl Mesh {
             tasks: tasks.into_iter().map(AbortOnDropHandle::new).collect(),
             state,
         })
-    }
-
-    pub fn state(&self) -> &Arc<MeshState> {
-        &self.state
     }
 
     /// Returns the queue for connections to the captured ports of the mesh's Services.
@@ -174,7 +170,7 @@ impl Mesh {
     /// Stops accepting and lets open connections finish for at most `timeout`.
     pub async fn drain(self, timeout: Duration) {
         drop(self.requests);
-        self.state.server.tunnels().drain();
+        self.state.server.tunnels.drain();
         let connections = || self.state.connection_count();
         tokio::join!(
             join_all(self.redirect_sockets.into_iter().map(FeederSocket::close)),
@@ -210,7 +206,7 @@ async fn monitor(state: Arc<MeshState>) {
             Ok(()) = answers.changed() => sweep.stay_active(),
             interval = sweep.tick() => {
                 inbound::verify_open_tunnels(&state);
-                state.server.tunnels().sweep(interval, memory::level(), &state.lookups);
+                state.server.tunnels.sweep(interval, memory::level(), &state.lookups);
                 state.client.sweep(interval);
             }
             _ = snapshot.tick() => state.edges.take_snapshot(bypass::sample(&state).await),

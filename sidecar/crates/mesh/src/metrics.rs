@@ -7,12 +7,11 @@ use crds::{
     mesh::{EdgeKey, EdgeStats},
     metrics::Metric,
 };
-use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, NoLabelSet},
-    registry::Registry,
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
+use sidecar_core::telemetry::{
+    histogram::HistogramTotals,
+    series::{Labels, MetricValue, encode_family, encode_histograms},
 };
-use sidecar_core::telemetry::series::{Labels, MetricValue, encode_family};
 use sidecar_net::mesh::{EdgeTable, TunnelSet};
 
 use super::MeshState;
@@ -61,7 +60,7 @@ struct MeshCollector {
 pub(super) fn register(registry: &mut Registry, state: &MeshState) {
     registry.register_collector(Box::new(MeshCollector {
         edges: Arc::clone(&state.edges),
-        inbound: Arc::clone(state.server.tunnels()),
+        inbound: Arc::clone(&state.server.tunnels),
         outbound: Arc::clone(state.client.tunnels()),
     }));
 }
@@ -93,22 +92,16 @@ impl Collector for MeshCollector {
             })
         });
         encode_family(&mut encoder, &OUTCOMES, outcomes)?;
-        let mut family = DURATION.encode(&mut encoder)?;
-        for (labels, (edge, sum)) in labels.iter().zip(&edges) {
+        let durations = labels.iter().zip(&edges).filter_map(|(labels, (edge, sum))| {
             let count = edge.stats.fine_latency.iter().sum();
-            if count > 0 {
-                let bounds =
-                    LATENCY_BOUNDS_MICROS.iter().map(|micros| *micros as f64 / 1e6).chain([f64::INFINITY]);
-                let counts = edge.stats.fine_latency.iter().copied().chain(iter::repeat(0));
-                let buckets: Vec<_> = bounds.zip(counts).collect();
-                family.encode_family(labels)?.encode_histogram::<NoLabelSet>(
-                    sum.as_secs_f64(),
-                    count,
-                    &buckets,
-                    None,
-                )?;
-            }
-        }
+            let bounds =
+                LATENCY_BOUNDS_MICROS.iter().map(|micros| *micros as f64 / 1e6).chain([f64::INFINITY]);
+            let buckets =
+                bounds.zip(edge.stats.fine_latency.iter().copied().chain(iter::repeat(0))).collect();
+            (count > 0)
+                .then_some((labels, HistogramTotals { sum_seconds: sum.as_secs_f64(), count, buckets }))
+        });
+        encode_histograms(&mut encoder, &DURATION, durations)?;
         let labels = ["Inbound", "Outbound"].map(|direction| Labels::from_iter([("direction", direction)]));
         let sets = [&*self.inbound, &*self.outbound];
         for (metric, counts) in [

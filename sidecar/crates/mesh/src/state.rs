@@ -62,7 +62,7 @@ pub struct MeshOptions {
 /// The current directory, the tunnels and the traffic counters.
 pub struct MeshState {
     pub(super) options: MeshOptions,
-    pub(super) client: Arc<TunnelClient>,
+    pub client: Arc<TunnelClient>,
     pub(super) peers: Arc<AddressPeers>,
     pub(super) lookups: Arc<Lookups>,
     pub(super) lookup_stream: RwLock<Option<LookupStream>>,
@@ -152,10 +152,6 @@ impl MeshState {
             directory: watch::Sender::new(None),
         };
         (Arc::new(state), requests)
-    }
-
-    pub fn tunnel_client(&self) -> &Arc<TunnelClient> {
-        &self.client
     }
 
     pub fn set_written_listeners(&self, listeners: Vec<WrittenListener>) {

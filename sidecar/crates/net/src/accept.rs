@@ -102,15 +102,13 @@ impl Acceptor {
         stop: CancellationToken,
     ) -> io::Result<AbortOnDropHandle<()>> {
         let handles = workers.worker_handles();
-        if senders.len() != handles.len() {
-            return Err(io::Error::other("the listener has closed"));
-        }
+        (senders.len() == handles.len()).ok_or_else(|| io::Error::other("the listener has closed"))?;
         let mut senders: Vec<WorkerSender> = handles.into_iter().zip(senders).collect();
         senders.rotate_left(workers.next_acceptor_index());
-        let runtime = senders[0].0.runtime().clone();
+        let runtime = senders[0].0.runtime.clone();
         let _runtime_guard = runtime.enter();
         let socket = readiness::register_readable(handle.try_clone_fd()?)?;
-        let acceptor = Self { handle, socket, senders, connection_limit: workers.connection_limit() };
+        let acceptor = Self { handle, socket, senders, connection_limit: workers.connection_limit.clone() };
         Ok(AbortOnDropHandle::new(runtime.spawn(acceptor.run(is_refusing, stop))))
     }
 
@@ -212,7 +210,7 @@ impl Acceptor {
             hops: None,
             may_pass_through: false,
             application: None,
-            worker_index: worker.index(),
+            worker_index: worker.index,
             count_guard: worker.track_connection(),
             permit,
         };
@@ -465,7 +463,7 @@ mod tests {
     async fn listeners_share_connection_limit() {
         let workers = Workers::start(1).unwrap();
         let stop = CancellationToken::new();
-        let max_connections = workers.connection_limit().available_permits();
+        let max_connections = workers.connection_limit.clone().available_permits();
         stop.cancel();
         let mut connections = Vec::new();
         for _ in 0..2 {
@@ -475,8 +473,8 @@ mod tests {
             task.await.unwrap();
             connections.push((client, queues));
         }
-        assert_eq!(workers.connection_limit().available_permits(), max_connections - 2);
+        assert_eq!(workers.connection_limit.clone().available_permits(), max_connections - 2);
         drop(connections);
-        assert_eq!(workers.connection_limit().available_permits(), max_connections);
+        assert_eq!(workers.connection_limit.clone().available_permits(), max_connections);
     }
 }

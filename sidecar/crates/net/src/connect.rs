@@ -31,48 +31,40 @@ const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 const FULL_BACKLOG_RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// A server's addresses and connection options.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, derive_ctor::ctor)]
 pub struct ConnectTarget<'a> {
     pub address: &'a Address,
     /// Further addresses of the same server, tried in order.
+    #[ctor(default)]
     pub alternate_addresses: &'a [Address],
     /// The TLS settings, or `None` for plaintext.
     pub tls: Option<&'a TlsPeer>,
     /// Whether to start TLS immediately, skipping protocol-specific negotiation such as PostgreSQL's
     /// `SSLRequest`. An HTTP health check of a database needs this.
+    #[ctor(default)]
     pub direct_tls: bool,
     /// The host name that the address was resolved from, if any.
+    #[ctor(default)]
     pub host: Option<&'a str>,
     /// The listeners that the connection has already passed through, for loop detection.
+    #[ctor(default)]
     pub hops: Option<&'a Arc<HopChain>>,
     /// Set if the server may have to be reached through a mesh tunnel.
+    #[ctor(default)]
     pub tunnel: Option<TunnelRoute<'a>>,
     /// Whether the connection needs socket options of its own, so that it cannot share a tunnel.
+    #[ctor(default)]
     pub needs_own_socket: bool,
     /// Whether a reachable sidecar gets [`MAX_CONNECT_TIME`] to connect to its application, whose backlog may be full.
+    #[ctor(default)]
     pub awaits_late_accept: bool,
     /// The source address that a server on this pod's IP sees. Set it only if the pod has the mesh's inbound
     /// rules, because the connection would otherwise go to that address.
+    #[ctor(default)]
     pub as_caller: Option<IpAddr>,
 }
 
 impl<'a> ConnectTarget<'a> {
-    /// Creates a target with a single address.
-    pub fn new(address: &'a Address, tls: Option<&'a TlsPeer>) -> Self {
-        Self {
-            address,
-            alternate_addresses: &[],
-            tls,
-            direct_tls: false,
-            host: None,
-            hops: None,
-            tunnel: None,
-            needs_own_socket: false,
-            awaits_late_accept: false,
-            as_caller: None,
-        }
-    }
-
     /// Connects from the IP address of a caller of the mesh, unless the server is a listener of this process.
     /// Loop detection recognizes those connections by their real source.
     pub fn on_behalf_of(self, caller: Option<IpAddr>) -> Self {

@@ -15,7 +15,8 @@ use std::{
 };
 
 use crds::units::Address;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
+use sidecar_base::weak_map::WeakList;
 use socket2::SockRef;
 
 use super::{
@@ -25,7 +26,7 @@ use super::{
 };
 
 /// For each handover in progress, the listeners that are being replaced.
-static ACTIVE_HANDOVERS: Mutex<Vec<Weak<[ListenerEndpoint]>>> = Mutex::new(Vec::new());
+static ACTIVE_HANDOVERS: WeakList<[ListenerEndpoint]> = WeakList::new();
 
 /// All open listening sockets.
 static SOCKETS: Mutex<Vec<Weak<SharedSocket>>> = Mutex::new(Vec::new());
@@ -39,9 +40,7 @@ pub struct HandoverGuard {
 impl HandoverGuard {
     pub fn new(listeners: impl IntoIterator<Item = ListenerEndpoint>) -> Self {
         let listeners: Arc<[ListenerEndpoint]> = listeners.into_iter().collect();
-        let mut handovers = lock(&ACTIVE_HANDOVERS);
-        handovers.retain(|handover| handover.strong_count() > 0);
-        handovers.push(Arc::downgrade(&listeners));
+        ACTIVE_HANDOVERS.push(&listeners);
         Self { _listeners: listeners }
     }
 
@@ -50,10 +49,7 @@ impl HandoverGuard {
         let conflicts = |listener: &ListenerEndpoint| {
             listener.is_udp == is_udp && listener.address.conflicts_with(address)
         };
-        lock(&ACTIVE_HANDOVERS)
-            .iter()
-            .filter_map(Weak::upgrade)
-            .any(|listeners| listeners.iter().any(conflicts))
+        ACTIVE_HANDOVERS.live_values().iter().any(|listeners| listeners.iter().any(conflicts))
     }
 }
 
@@ -89,7 +85,7 @@ impl SharedSocket {
 impl SocketHandle {
     /// Takes over the socket of a listener that is handing over this address, or binds a new one.
     pub(super) fn open(address: &Address) -> io::Result<Self> {
-        let mut sockets = lock(&SOCKETS);
+        let mut sockets = SOCKETS.lock();
         sockets.retain(|socket| socket.strong_count() > 0);
         let conflicting = |socket: &Arc<SharedSocket>| {
             socket.address.conflicts_with(address)
@@ -145,7 +141,7 @@ impl SocketHandle {
     /// Makes the kernel refuse connections until [`Self::resume_listening`], or until another listener takes over
     /// the socket. Without `SO_REUSEADDR`, no other process can bind the port in the meantime.
     pub(super) fn stop_listening(&self) -> io::Result<()> {
-        let _no_handover = lock(&SOCKETS);
+        let _no_handover = SOCKETS.lock();
         if !self.is_current_owner() {
             return Ok(());
         }
@@ -155,7 +151,7 @@ impl SocketHandle {
     }
 
     pub(super) fn resume_listening(&self) -> io::Result<()> {
-        let _no_handover = lock(&SOCKETS);
+        let _no_handover = SOCKETS.lock();
         if self.is_current_owner() { self.socket.listen() } else { Ok(()) }
     }
 
@@ -182,10 +178,6 @@ fn bind_overlapping(address: SocketAddr, others: &[Arc<SharedSocket>]) -> io::Re
     let bound = bound?;
     SockRef::from(&bound).set_reuse_port(false)?;
     Ok(bound)
-}
-
-fn lock<T>(mutex: &'static Mutex<T>) -> MutexGuard<'static, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]

@@ -201,7 +201,7 @@ pub(super) fn is_local_listener(address: &Address, is_udp: bool) -> bool {
 }
 
 /// Converts an IPv4-mapped IPv6 address to IPv4, so that both sides see the same address.
-fn to_canonical_address(address: SocketAddr) -> SocketAddr {
+pub fn to_canonical_address(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 

@@ -53,11 +53,13 @@ pub use endpoint::ListenerEndpoint;
 pub use fd_limit::{FdPermit, FdQuota, max_descriptors, raise as raise_descriptor_limit};
 pub use feeder::{ConnectionFeeder, FeederSocket};
 pub use handover::HandoverGuard;
-pub use hop_chain::{HopChain, SourceRegistrationGuard};
+pub use hop_chain::{HopChain, SourceRegistrationGuard, to_canonical_address};
 pub use keepalive::Keepalive;
 pub use listen::{BoundSocket, bind, bind_ip};
 pub use listen_socket::{BindError, ListenSocket, ListenerPhase, WorkerQueue};
-pub use local_address::{is_local_address, pod_ip, primary_address, wildcard_address};
+pub use local_address::{
+    is_local_address, parse_proc_net_address, pod_ip, primary_address, wildcard_address,
+};
 pub use reply_history::ReplyHistory;
 pub use sidecar_base::system::{datagrams, options};
 pub use stream::{Socket, Stream, is_missing_close_notify};

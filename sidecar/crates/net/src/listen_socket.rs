@@ -79,14 +79,20 @@ pub struct WorkerQueue {
 
 /// An open listener. Dropping it closes the socket and all its connections immediately;
 /// [`ListenSocket::drain`] lets them finish.
+#[derive(getset::Getters)]
 pub struct ListenSocket {
+    #[getset(get = "pub")]
     name: Arc<str>,
+    /// The bound address, with the actual port if port 0 was requested.
+    #[getset(get = "pub")]
     address: Address,
     /// A handle for setting the options that connections inherit. The socket keeps accepting connections
     /// until this is dropped.
     socket: Option<SocketHandle>,
     phase: watch::Sender<ListenerPhase>,
-    is_refusing: watch::Sender<bool>,
+    /// A switch that makes the kernel refuse new connections while it is `true`. The socket must have a
+    /// fixed TCP port.
+    pub is_refusing: watch::Sender<bool>,
     stop: CancellationToken,
     acceptor: Option<AbortOnDropHandle<()>>,
     /// Keeps the workers' queues open until the drain starts.
@@ -167,21 +173,6 @@ impl ListenSocket {
     /// Returns a handle for passing connections to this listener that were accepted elsewhere.
     pub fn feeder(&self) -> ConnectionFeeder {
         ConnectionFeeder::new(&self.senders)
-    }
-
-    /// Returns a switch that makes the kernel refuse new connections while it is `true`. The socket must have a
-    /// fixed TCP port.
-    pub fn refusal_switch(&self) -> watch::Sender<bool> {
-        self.is_refusing.clone()
-    }
-
-    pub fn name(&self) -> &Arc<str> {
-        &self.name
-    }
-
-    /// Returns the bound address, with the actual port if port 0 was requested.
-    pub fn address(&self) -> &Address {
-        &self.address
     }
 
     /// Keeps accepting new connections, but tells every connection to close as soon as possible so that

@@ -85,6 +85,18 @@ fn source_address_for(target: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
+/// Parses the hexadecimal `ADDRESS:PORT` of a socket table in `/proc/net`. The kernel prints each 32-bit word
+/// of the address in host byte order.
+pub fn parse_proc_net_address(text: &str) -> Option<SocketAddr> {
+    let (address, port) = text.split_once(':')?;
+    let bytes = hex::decode(address).ok()?;
+    let words = bytes.as_chunks().0.iter().map(|word| u32::from_be_bytes(*word));
+    let octets: Vec<u8> = words.flat_map(u32::to_ne_bytes).collect();
+    let ipv4 = <[u8; 4]>::try_from(&octets[..]).map(IpAddr::from);
+    let ip = ipv4.or_else(|_| <[u8; 16]>::try_from(&octets[..]).map(IpAddr::from)).ok()?;
+    Some(SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -84,24 +84,18 @@ async fn read_header(socket: &mut Socket) -> io::Result<Option<ProxiedAddresses>
         let mut rest = [0; 4];
         socket.read_exact(&mut rest).await?;
         let length = usize::from(u16::from_be_bytes([rest[2], rest[3]]));
-        if length > MAX_V2_PAYLOAD_LEN {
-            return Err(ProxyHeaderError::TooLong(length).into());
-        }
+        (length <= MAX_V2_PAYLOAD_LEN).ok_or(ProxyHeaderError::TooLong(length))?;
         let mut header = vec![0; V2_FIXED_LENGTH + length];
         header[..prefix.len()].copy_from_slice(&prefix);
         header[prefix.len()..V2_FIXED_LENGTH].copy_from_slice(&rest);
         socket.read_exact(&mut header[V2_FIXED_LENGTH..]).await?;
         return Ok(parse_v2(&mut header)?);
     }
-    if !prefix.starts_with(b"PROXY ") {
-        return Err(ProxyHeaderError::Missing.into());
-    }
+    prefix.starts_with(b"PROXY ").ok_or(ProxyHeaderError::Missing)?;
     let mut line = prefix.to_vec();
     // Read byte by byte to avoid consuming client data. The line is short and is sent only once.
     while !line.ends_with(b"\r\n") {
-        if line.len() == MAX_V1_LINE_LEN {
-            return Err(ProxyHeaderError::InvalidLine.into());
-        }
+        (line.len() != MAX_V1_LINE_LEN).ok_or(ProxyHeaderError::InvalidLine)?;
         line.push(socket.read_u8().await?);
     }
     Ok(parse_v1(&line)?)

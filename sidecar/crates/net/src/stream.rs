@@ -23,7 +23,7 @@ use tokio::{
     net::UnixStream,
     time::{Instant, sleep},
 };
-use tokio_rustls::{client, server};
+use tokio_rustls::TlsStream;
 
 use super::{
     AsyncTcpStream, Keepalive, SendQueueProbe, deadlock,
@@ -39,16 +39,18 @@ const ACK_POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(1),
 /// A connection to a client or to a backend.
 #[derive(Debug, derive_more::From)]
 pub enum Stream {
-    #[from]
+    #[from(Socket, AsyncTcpStream, UnixStream)]
     Plain(Socket),
     /// A TLS connection. It is boxed because a TLS session is much larger than a socket.
     Tls(Box<TlsSession<Socket>>),
 }
 
 /// A connected stream socket.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub enum Socket {
+    #[from]
     Tcp(AsyncTcpStream),
+    #[from]
     Unix(UnixStream),
     /// A tunnel to or from another sidecar of the mesh. Protocols treat it like a plaintext TCP connection.
     Tunnel(Box<Tunnel>),
@@ -64,6 +66,11 @@ enum Carrier<'a> {
 }
 
 impl Stream {
+    /// Wraps the client's or the server's end of a TLS session.
+    pub fn from_tls(stream: impl Into<TlsStream<Socket>>) -> Self {
+        Self::Tls(Box::new(TlsSession::new(stream.into())))
+    }
+
     /// Returns the TCP socket of a plaintext connection, or `None` for TLS and Unix sockets.
     pub fn as_tcp(&self) -> Option<&AsyncTcpStream> {
         match self {
@@ -382,30 +389,6 @@ impl Socket {
             Carrier::Tcp(stream) if keepalive.user_timeout.is_some() => keepalive.set_user_timeout(stream),
             Carrier::Tcp(_) | Carrier::Unix(_) | Carrier::SharedTunnel(_) => Ok(()),
         }
-    }
-}
-
-impl From<AsyncTcpStream> for Stream {
-    fn from(stream: AsyncTcpStream) -> Self {
-        Self::Plain(Socket::Tcp(stream))
-    }
-}
-
-impl From<UnixStream> for Stream {
-    fn from(stream: UnixStream) -> Self {
-        Self::Plain(Socket::Unix(stream))
-    }
-}
-
-impl From<client::TlsStream<Socket>> for Stream {
-    fn from(stream: client::TlsStream<Socket>) -> Self {
-        Self::Tls(Box::new(TlsSession::new(stream.into())))
-    }
-}
-
-impl From<server::TlsStream<Socket>> for Stream {
-    fn from(stream: server::TlsStream<Socket>) -> Self {
-        Self::Tls(Box::new(TlsSession::new(stream.into())))
     }
 }
 

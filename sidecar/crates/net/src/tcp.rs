@@ -391,31 +391,39 @@ impl AsyncRead for AsyncTcpStream {
     }
 }
 
-impl AsyncWrite for AsyncTcpStream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_send(context, bytes)
-    }
+/// Implements [`AsyncWrite`] for [`AsyncTcpStream`], or for a type that shares one in the field `$socket`.
+macro_rules! impl_tcp_write {
+    ($kind:ty $(, $socket:ident)?) => {
+        impl AsyncWrite for $kind {
+            fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+                self$(.$socket)?.poll_send(context, bytes)
+            }
 
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_send_vectored(context, slices)
-    }
+            fn poll_write_vectored(
+                self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                slices: &[IoSlice<'_>],
+            ) -> Poll<io::Result<usize>> {
+                self$(.$socket)?.poll_send_vectored(context, slices)
+            }
 
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
+            fn is_write_vectored(&self) -> bool {
+                true
+            }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
+            fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+                Poll::Ready(Ok(()))
+            }
 
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.shutdown_write())
-    }
+            fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+                Poll::Ready(self$(.$socket)?.shutdown_write())
+            }
+        }
+    };
 }
+pub(crate) use impl_tcp_write;
+
+impl_tcp_write!(AsyncTcpStream);
 
 impl AsFd for AsyncTcpStream {
     fn as_fd(&self) -> BorrowedFd<'_> {

@@ -21,18 +21,16 @@ use crate::{buffer::bulk_buffer_size, tls::explain_session_error};
 const MAX_UNSENT_BYTES: usize = 64 * 1024;
 
 /// A TLS stream over the transport `T`.
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
+#[ctor(pub(crate) new)]
 pub struct TlsSession<T: AsyncRead + AsyncWrite + Unpin> {
     stream: TlsStream<T>,
     /// Set once `close_notify` has been sent, or if it must not be sent.
+    #[ctor(default)]
     skip_close_notify: bool,
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> TlsSession<T> {
-    pub(crate) fn new(stream: TlsStream<T>) -> Self {
-        Self { stream, skip_close_notify: false }
-    }
-
     pub(crate) fn transport(&self) -> &T {
         self.stream.get_ref().0
     }

@@ -28,8 +28,9 @@ type Job = Box<dyn FnOnce() + Send>;
 pub struct Workers {
     threads: Vec<WorkerThread>,
     /// Enforces the connection limit across all listeners.
-    connection_limit: Arc<Semaphore>,
-    fd_quota: FdQuota,
+    pub(super) connection_limit: Arc<Semaphore>,
+    /// The descriptor quota shared by the UDP sessions of all listeners.
+    pub fd_quota: FdQuota,
     /// Number of listeners opened so far, used to assign their accept loops to threads round-robin.
     listener_count: AtomicUsize,
 }
@@ -43,10 +44,12 @@ struct WorkerThread {
 /// A handle to one worker thread.
 #[derive(Clone)]
 pub struct Worker {
-    index: usize,
+    /// The worker's position in [`Workers::worker_handles`].
+    pub(super) index: usize,
     jobs: mpsc::UnboundedSender<Job>,
     connections: Arc<AtomicUsize>,
-    runtime: Handle,
+    /// The runtime handle, for registering sockets and spawning tasks on this worker.
+    pub(super) runtime: Handle,
 }
 
 impl Workers {
@@ -61,15 +64,6 @@ impl Workers {
         let threads = (0..threads.max(1)).map(start).collect::<io::Result<_>>()?;
         let connection_limit = Arc::new(Semaphore::new(fd_limit::max_connections()));
         Ok(Self { threads, connection_limit, fd_quota: FdQuota::new(), listener_count: AtomicUsize::new(0) })
-    }
-
-    /// Returns the descriptor quota shared by the UDP sessions of all listeners.
-    pub fn fd_quota(&self) -> FdQuota {
-        self.fd_quota.clone()
-    }
-
-    pub(super) fn connection_limit(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.connection_limit)
     }
 
     pub fn worker_handles(&self) -> Vec<Worker> {
@@ -147,16 +141,6 @@ impl Worker {
         if self.jobs.send(Box::new(job)).is_err() {
             tracing::debug!("dropping job because its worker thread has stopped");
         }
-    }
-
-    /// Returns the runtime handle, for registering sockets and spawning tasks on this worker.
-    pub(super) fn runtime(&self) -> &Handle {
-        &self.runtime
-    }
-
-    /// Returns the worker's position in [`Workers::worker_handles`].
-    pub(super) fn index(&self) -> usize {
-        self.index
     }
 
     pub fn connections(&self) -> usize {

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use sidecar_base::{backoff::Backoff, problem::Problem};
 use tokio::{sync::Notify, time::sleep};
 
-use super::StoreError;
+use super::{Result, StoreError};
 
 /// Number of consecutive failures that open the breaker.
 const FAILURE_THRESHOLD: u32 = 3;
@@ -72,7 +72,7 @@ impl CircuitBreaker {
 
     /// Probes the store once at startup. Afterwards, whenever the breaker opens, probes with backoff until
     /// the store recovers. Calls `set_open` on every state change.
-    pub(super) async fn run_probes<P: Future<Output = Result<(), StoreError>>>(
+    pub(super) async fn run_probes<P: Future<Output = Result<()>>>(
         &self,
         probe: impl Fn() -> P,
         set_open: impl Fn(bool),

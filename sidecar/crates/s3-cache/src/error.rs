@@ -34,6 +34,8 @@ pub enum StoreError {
     Closed,
 }
 
+pub(crate) type Result<T, E = StoreError> = std::result::Result<T, E>;
+
 impl StoreError {
     /// Returns `true` if a retry a few seconds later may succeed.
     pub(super) fn is_transient(&self) -> bool {

@@ -17,13 +17,17 @@ use bytes::Bytes;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use self::bucket::fuzzing;
+use self::error::Result;
 pub use self::{
     bucket::{
         Cache, CacheRead, CachedObject, Fill, MAX_RESPONSE_HEADERS_BYTES, ObjectClient, OriginId,
         PendingLookup, ResponseInterceptor, derive_encryption_key, is_valid_encryption_key,
         s3_client_for_local_listener,
     },
-    disk::{DiskCache, DiskDirectory, DiskFill, DiskLease, DiskObject, DiskRead, DiskSettings},
+    disk::{
+        DiskCache, DiskDirectory, DiskFill, DiskLease, DiskObject, DiskRead, DiskReservation, DiskRoom,
+        DiskSettings,
+    },
     error::{StoreError, root_cause},
     metrics::{CacheStoreMetrics, DESCRIPTORS, ObstacleCounts, StoreObstacle},
 };

@@ -9,63 +9,53 @@ use std::{
     },
 };
 
-use crds::{config::Cache, metrics::Metric};
-use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, NoLabelSet},
-    registry::Registry,
-};
+use crds::config::Cache;
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
 use sidecar_base::weak_map::WeakMap;
 use sidecar_core::telemetry::{
     histogram::Histogram,
-    series::{self, MetricValue},
+    series::{self, MetricValue, encode_counts},
 };
 
-crds::named_enum! {
-    /// Why a response was not stored.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(super) enum AbandonReason {
-        /// A circuit breaker was open when the fill started.
-        StoreDown = "down",
-        /// The memory budget for fills was exhausted.
-        NoMemory = "no-memory",
-        /// The store accepted the body too slowly.
-        StoreTooSlow = "slow",
-        /// The store rejected or aborted the upload.
-        UploadFailed = "failed",
-        /// The body ended early.
-        IncompleteBody = "incomplete",
-        /// The response exceeds half of the disk tier's capacity.
-        TooLarge = "too-large",
-        /// The object's index in the bucket has no room for another piece.
-        IndexFull = "index-full",
-    }
+/// Why a response was not stored.
+#[crds::apply(crds::named_enum!)]
+pub(super) enum AbandonReason {
+    /// A circuit breaker was open when the fill started.
+    StoreDown = "down",
+    /// The memory budget for fills was exhausted.
+    NoMemory = "no-memory",
+    /// The store accepted the body too slowly.
+    StoreTooSlow = "slow",
+    /// The store rejected or aborted the upload.
+    UploadFailed = "failed",
+    /// The body ended early.
+    IncompleteBody = "incomplete",
+    /// The response exceeds half of the disk tier's capacity.
+    TooLarge = "too-large",
+    /// The object's index in the bucket has no room for another piece.
+    IndexFull = "index-full",
 }
 
-crds::named_enum! {
-    /// Why an object was evicted from the store.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(super) enum EvictionReason {
-        /// The cached response is stale.
-        Outdated = "outdated",
-        /// The object failed verification.
-        Corrupt = "damaged",
-        /// The object had to make room for others.
-        Unused = "unused",
-        /// The disk had room, but its index in memory did not.
-        IndexFull = "index-full",
-    }
+/// Why an object was evicted from the store.
+#[crds::apply(crds::named_enum!)]
+pub(super) enum EvictionReason {
+    /// The cached response is stale.
+    Outdated = "outdated",
+    /// The object failed verification.
+    Corrupt = "damaged",
+    /// The object had to make room for others.
+    Unused = "unused",
+    /// The disk had room, but its index in memory did not.
+    IndexFull = "index-full",
 }
 
-crds::named_enum! {
-    /// A reason why a store cannot take or keep responses.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum StoreObstacle {
-        Failing,
-        NoMemory,
-        Slow,
-        NoSpace,
-    }
+/// A reason why a store cannot take or keep responses.
+#[crds::apply(crds::named_enum!)]
+pub enum StoreObstacle {
+    Failing,
+    NoMemory,
+    Slow,
+    NoSpace,
 }
 
 /// The number of lost responses for each of [`StoreObstacle::ALL`].
@@ -253,13 +243,10 @@ impl Collector for CacheStoreMetrics {
             )
         });
         series::encode_family(&mut encoder, &UP, up)?;
-        let mut family = FIRST_BYTE.encode(&mut encoder)?;
-        for (store, stats) in &stores {
-            let totals = Histogram::sum_all(std::iter::once(&stats.first_byte_latency));
-            let labels = [("store", store.as_str())];
-            let mut series = family.encode_family(&labels)?;
-            series.encode_histogram::<NoLabelSet>(totals.sum_seconds, totals.count, &totals.buckets, None)?;
-        }
+        let latencies = stores.iter().map(|(store, stats)| {
+            ([("store", store.as_str())], Histogram::sum_all(std::iter::once(&stats.first_byte_latency)))
+        });
+        series::encode_histograms(&mut encoder, &FIRST_BYTE, latencies)?;
         for (metric, value) in [
             (&STORED_BYTES, (|stats| &stats.stored_bytes) as fn(&StoreStats) -> &AtomicU64),
             (&STORED_OBJECTS, |stats| &stats.stored_objects),
@@ -275,25 +262,10 @@ impl Collector for CacheStoreMetrics {
             });
             series::encode_family(&mut encoder, metric, series)?;
         }
+        let stores = Vec::from_iter(stores);
         let abandoned = AbandonReason::ALL.map(AbandonReason::name);
         let evicted = EvictionReason::ALL.map(EvictionReason::name);
-        encode_by_reason(&ABANDONED, &mut encoder, &stores, &abandoned, |stats| &stats.abandoned_fills)?;
-        encode_by_reason(&EVICTED, &mut encoder, &stores, &evicted, |stats| &stats.evictions)
+        encode_counts(&mut encoder, &ABANDONED, &stores, &abandoned, |stats| &stats.abandoned_fills)?;
+        encode_counts(&mut encoder, &EVICTED, &stores, &evicted, |stats| &stats.evictions)
     }
-}
-
-fn encode_by_reason(
-    metric: &Metric,
-    encoder: &mut DescriptorEncoder<'_>,
-    stores: &BTreeMap<String, Arc<StoreStats>>,
-    reasons: &[&str],
-    counts: fn(&StoreStats) -> &[AtomicU64],
-) -> fmt::Result {
-    let series = stores.iter().flat_map(|(store, stats)| {
-        reasons.iter().zip(counts(stats)).map(move |(name, count)| {
-            let labels = [("store", store.as_str()), ("reason", *name)];
-            (labels, MetricValue::Count(count.load(Relaxed)))
-        })
-    });
-    series::encode_family(encoder, metric, series)
 }

@@ -5,16 +5,12 @@ use std::io::{self, Write};
 use crate::escape::escape_text;
 
 /// Escapes unsafe characters other than line endings and tabs. Bytes that are not UTF-8 are shown as `\xNN`.
+#[derive(derive_ctor::ctor)]
 pub struct EscapingWriter<W> {
     inner: W,
     /// The start of a character that the next write may complete.
+    #[ctor(default)]
     incomplete: Vec<u8>,
-}
-
-impl<W> EscapingWriter<W> {
-    pub fn new(inner: W) -> Self {
-        Self { inner, incomplete: Vec::new() }
-    }
 }
 
 impl<W: Write> Write for EscapingWriter<W> {

@@ -28,6 +28,7 @@ mod tests;
 
 use std::{env, error::Error, io, io::IsTerminal, time::Duration};
 
+pub use cache::OriginTraffic;
 pub use count::CounterStats;
 pub use exposition::{ExpositionError, Sample, for_each_sample};
 pub use live::run_top;

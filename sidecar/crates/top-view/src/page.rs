@@ -111,7 +111,7 @@ impl Dashboard {
                         figure {
                             figcaption { "Cache hits of " (listener.name) }
                             strong { (cache.format_hit_ratio()) }
-                            span .faint { (format_byte_rate(Some(cache.bytes.total as f64))) " saved" }
+                            @for line in cache.origin.describe() { div .faint { (line) } }
                         }
                     }
                 }

@@ -43,7 +43,8 @@ pub(super) fn check_listener_tls(tls: &ListenerTls, scope: &mut FieldScope<'_>) 
     scope.report(message, remedy);
 }
 
-pub(super) fn check_backend_tls(tls: &BackendTls, scope: &mut FieldScope<'_>) {
+pub(super) fn check_backend_tls(tls: Option<&BackendTls>, scope: &mut FieldScope<'_>) {
+    let Some(tls) = tls else { return };
     let BackendTlsSettings { insecure_skip_verify, min_version, max_version, .. } = tls.settings;
     check_tls_versions(min_version, max_version, scope);
     let has_manual_settings =
@@ -66,8 +67,8 @@ pub(super) fn check_health_check_schedule(schedule: &CheckSchedule, scope: &mut 
     check_nonzero(schedule.timeout, &mut scope.field("timeout"));
 }
 
-pub(super) fn check_nonzero(value: Duration, scope: &mut FieldScope<'_>) {
-    if value.as_std().is_zero() {
+pub(super) fn check_nonzero(value: impl Into<Option<Duration>>, scope: &mut FieldScope<'_>) {
+    if value.into().is_some_and(|value| value.as_std().is_zero()) {
         scope.report("must not be zero", "use a duration such as 5s or 500ms");
     }
 }

@@ -7,16 +7,14 @@ use serde::Serialize;
 use super::Problem;
 
 /// The path of the field being validated, and the list that collects the file's problems.
+#[derive(derive_ctor::ctor)]
 pub(super) struct FieldScope<'a> {
+    #[ctor(into)]
     path: String,
     problems: &'a mut Vec<Problem>,
 }
 
 impl<'a> FieldScope<'a> {
-    pub(super) fn new(path: impl Into<String>, problems: &'a mut Vec<Problem>) -> Self {
-        Self { path: path.into(), problems }
-    }
-
     /// Returns the full path of the field.
     pub(super) fn path(&self) -> &str {
         &self.path

@@ -27,7 +27,7 @@ pub(super) fn check_tcp_listener(listener: &TcpListener, scope: &mut FieldScope<
         }
     }
     if let Some(tls) = &listener.backend_tls {
-        common::check_backend_tls(&tls.settings, &mut scope.field("backendTls"));
+        common::check_backend_tls(Some(&tls.settings), &mut scope.field("backendTls"));
     }
     check_sni_routes(listener, scope);
     check_health(&listener.health, &mut scope.field("health"));
@@ -42,9 +42,7 @@ pub(super) fn check_tcp_listener(listener: &TcpListener, scope: &mut FieldScope<
     ] {
         check_nonzero(value, &mut scope.field(field));
     }
-    if let Some(user) = settings.timeouts.user {
-        check_nonzero(user, &mut scope.field("timeouts.user"));
-    }
+    check_nonzero(settings.timeouts.user, &mut scope.field("timeouts.user"));
     check_rebalance(settings, scope);
     let listen_address = listener.view(0).address_causing_proxy_loop();
     check_sites(&listener.sites, &listener.backends, scope, |backends, scope| {
@@ -175,7 +173,7 @@ fn check_health(check: &ServerCheck, scope: &mut FieldScope<'_>) {
         );
     }
     if let Some(tls) = &check.tls {
-        common::check_backend_tls(tls, &mut scope.field("tls"));
+        common::check_backend_tls(Some(tls), &mut scope.field("tls"));
         if check.udp.is_some() {
             scope.field("tls").report("UDP checks cannot use TLS", "remove either tls or udp");
         }

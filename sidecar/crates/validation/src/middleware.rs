@@ -30,7 +30,7 @@ pub(super) fn check_middleware(listener: &HttpListener, scope: &mut FieldScope<'
         if !export.url.is_secure() {
             scope.report("tls requires an https URL", "remove it, or use an https URL");
         }
-        check_backend_tls(tls, scope);
+        check_backend_tls(Some(tls), scope);
     }
     if let Some(settings) = &listener.authentication {
         check_authentication(settings, listener, &mut scope.field("authentication"));
@@ -107,9 +107,7 @@ fn check_basic_oidc_and_external_auth(settings: &Authentication, scope: &mut Fie
         if external.timeout.as_std().is_zero() || external.timeout > MAX_EXTERNAL_AUTH_TIMEOUT {
             scope.field("timeout").report("the timeout is out of range", "use a duration from 1ms to 1m");
         }
-        if let Some(tls) = &external.tls {
-            check_backend_tls(tls, &mut scope.field("tls"));
-        }
+        check_backend_tls(external.tls.as_ref(), &mut scope.field("tls"));
     }
 }
 
@@ -141,16 +139,12 @@ fn check_oidc(oidc: &Oidc, scope: &mut FieldScope<'_>) {
             scope.list_item("authorizationParameters", index).report(message, "remove the parameter");
         }
     }
-    if let Some(tls) = &oidc.tls {
-        check_backend_tls(tls, &mut scope.field("tls"));
-    }
+    check_backend_tls(oidc.tls.as_ref(), &mut scope.field("tls"));
 }
 
 fn check_jwt(jwt: &Jwt, scope: &mut FieldScope<'_>) {
     let jwks = &jwt.jwks;
-    if let Some(tls) = &jwks.tls {
-        check_backend_tls(tls, &mut scope.field("jwks.tls"));
-    }
+    check_backend_tls(jwks.tls.as_ref(), &mut scope.field("jwks.tls"));
     match (&jwks.source.file, &jwks.url) {
         (None, None) => scope.field("jwks").report("no key source is configured", "set file or url"),
         (Some(_), Some(_)) => scope.field("jwks").report("both file and url are set", "remove one of them"),

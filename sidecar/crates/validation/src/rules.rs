@@ -76,9 +76,7 @@ pub(super) fn check_http_listener(listener: &HttpListener, scope: &mut FieldScop
     for (index, Site { name, backends, tls, .. }) in listener.sites.iter().enumerate() {
         let scope = &mut scope.list_item("sites", index);
         check_unique_name(name, "site", &mut names, scope);
-        if let Some(tls) = tls {
-            check_backend_tls(tls, &mut scope.field("tls"));
-        }
+        check_backend_tls(tls.as_ref(), &mut scope.field("tls"));
         check_sources("backends", backends, listen_address.as_ref(), scope);
     }
 }
@@ -98,9 +96,7 @@ fn check_timeouts(timeouts: &HttpTimeouts, scope: &mut FieldScope<'_>) {
     check_nonzero(timeouts.connect, &mut scope.field("connect"));
     check_nonzero(timeouts.first_byte, &mut scope.field("firstByte"));
     check_nonzero(timeouts.idle, &mut scope.field("idle"));
-    if let Some(total) = timeouts.total {
-        check_nonzero(total, &mut scope.field("total"));
-    }
+    check_nonzero(timeouts.total, &mut scope.field("total"));
 }
 
 fn check_http2(settings: &Http2Settings, scope: &mut FieldScope<'_>) {
@@ -115,9 +111,7 @@ fn check_http2(settings: &Http2Settings, scope: &mut FieldScope<'_>) {
         let remedy = format!("use at least {MIN_PING_INTERVAL}, or remove it to disable keepalive PINGs");
         scope.field("pingInterval").report(format!("{interval} is too short"), remedy);
     }
-    if let Some(timeout) = settings.ping_timeout {
-        check_nonzero(timeout, &mut scope.field("pingTimeout"));
-    }
+    check_nonzero(settings.ping_timeout, &mut scope.field("pingTimeout"));
 }
 
 fn check_hash_header(settings: &HttpSettings, hash_header: &mut FieldScope<'_>) {

@@ -74,11 +74,7 @@ impl Reporter for SchemaChecker<'_> {
                 let description = schema["properties"][name]["description"].as_str().map(first_sentence);
                 let description = description.map(|text| format!(" ({text})")).unwrap_or_default();
                 let path = self.dialect().field_path(path, name);
-                return self.report(
-                    &path,
-                    "required field is missing".to_owned(),
-                    format!("add {name}{description}"),
-                );
+                return self.report(&path, "required field is missing", format!("add {name}{description}"));
             }
             // Duplicates are only reported for Kubernetes schemas, not for the configuration schema.
             Violation::DuplicateItem { .. } => return,
@@ -132,7 +128,7 @@ impl Reporter for SchemaChecker<'_> {
             return;
         }
         if !is_top_level || unknown::is_misspelled(key, known_fields) {
-            self.report(path, "unknown field".to_owned(), remedy);
+            self.report(path, "unknown field", remedy);
         } else if unknown::contains_security_field(key, value) {
             let message = "unknown top-level field, which applies to no listener".to_owned();
             let remedy = format!(
@@ -181,7 +177,7 @@ impl SchemaChecker<'_> {
         self.findings.unknown_fields.push(Problem::for_field(path, message, remedy));
     }
 
-    fn report(&mut self, path: &str, message: String, remedy: String) {
+    fn report(&mut self, path: &str, message: impl Into<String>, remedy: impl Into<String>) {
         if self.findings.problems.len() < MAX_PROBLEMS {
             self.findings.problems.push(Problem::for_field(path, message, remedy));
         }

@@ -98,10 +98,12 @@ pub(crate) enum Strictness {
 }
 
 /// An error in a template.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_ctor::ctor)]
 pub(crate) struct TemplateCheckError {
     pub(crate) line: usize,
+    #[ctor(into)]
     pub(crate) cause: String,
+    #[ctor(into)]
     pub(crate) remedy: String,
 }
 
@@ -145,11 +147,7 @@ pub(crate) fn check_template(
 
 fn syntax_error(error: Error) -> TemplateCheckError {
     let remedy = "correct the Jinja syntax, as in {{ name }} and {% if name %}...{% endif %}";
-    TemplateCheckError {
-        line: error.line().unwrap_or(1),
-        cause: describe_error(&error),
-        remedy: remedy.to_owned(),
-    }
+    TemplateCheckError::new(error.line().unwrap_or(1), describe_error(&error), remedy)
 }
 
 fn describe_error(error: &Error) -> String {
@@ -161,19 +159,12 @@ fn error_at(
     cause: impl Into<String>,
     remedy: impl Into<String>,
 ) -> TemplateCheckError {
-    TemplateCheckError {
-        line: expression.span().start_line as usize,
-        cause: cause.into(),
-        remedy: remedy.into(),
-    }
+    TemplateCheckError::new(expression.span().start_line as usize, cause, remedy)
 }
 
 fn depth_error(line: usize) -> TemplateCheckError {
-    TemplateCheckError {
-        line,
-        cause: format!("more than {MAX_DEPTH} operators, brackets or conditions are nested"),
-        remedy: "split the expression with {% set %}".to_owned(),
-    }
+    let cause = format!("more than {MAX_DEPTH} operators, brackets or conditions are nested");
+    TemplateCheckError::new(line, cause, "split the expression with {% set %}")
 }
 
 /// The statically known type or value of an expression, regardless of the template's inputs.

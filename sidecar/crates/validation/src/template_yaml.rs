@@ -74,9 +74,7 @@ impl YamlWriter {
     }
 
     fn write(&mut self, text: &str) -> Result<(), Error> {
-        if (self.text.len() + text.len()) as u64 > self.max_bytes {
-            return Err(ErrorKind::OutOfFuel.into());
-        }
+        ((self.text.len() + text.len()) as u64 <= self.max_bytes).ok_or(ErrorKind::OutOfFuel)?;
         self.text.push_str(text);
         Ok(())
     }

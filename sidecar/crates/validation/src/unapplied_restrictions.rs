@@ -30,19 +30,13 @@ fn check_membership(provider: &LoginProvider, scope: &mut FieldScope<'_>) {
         ("groups", !membership.groups.is_empty(), &[Google]),
     ] {
         let remedy = format!("set kind to one of {kinds:?}");
-        scope.report_unused(
-            &[(field, is_set && !kinds.contains(kind))],
-            &format!("with kind: {kind:?}"),
-            &remedy,
-        );
+        let fields = [(field, is_set && !kinds.contains(kind))];
+        scope.report_unused(&fields, &format!("with kind: {kind:?}"), &remedy);
     }
     let has_directory = provider.api_credentials_file.is_some() || provider.default_credentials.is_some();
     let groups = [("groups", *kind == Google && !membership.groups.is_empty() && !has_directory)];
-    scope.report_unused(
-        &groups,
-        "without access to the directory",
-        "set apiCredentialsFile or defaultCredentials",
-    );
+    let condition = "without access to the directory";
+    scope.report_unused(&groups, condition, "set apiCredentialsFile or defaultCredentials");
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Heuristics for unknown fields in a handwritten file: suggests the intended name, and detects misplaced
 //! security settings.
 
+use itertools::Itertools;
 use serde_json::{Map, Value};
 
 use super::yaml::MERGE_KEY;
@@ -24,21 +25,18 @@ pub(super) fn suggest_remedy(key: &str, known_fields: &Map<String, Value>) -> St
     if let Some(file) = file.filter(|file| known_fields.contains_key(file)) {
         return format!("set {file} to a path; Secrets are only for Kubernetes policies");
     }
-    let mut names: Vec<(usize, &str)> =
-        known_fields.keys().map(|name| (name_distance(key, name), &**name)).collect();
-    names.sort_unstable();
+    let names = known_fields.keys().map(|name| (name_distance(key, name), name)).sorted().collect_vec();
     let nearest = names.first().map(|(nearest, _)| *nearest).filter(|nearest| *nearest <= 1 + key.len() / 3);
-    let join = |names: Vec<&str>, separator: &str| names.join(separator);
+
     match nearest {
         Some(nearest) => {
-            let candidates =
-                names.iter().take_while(|(distance, _)| *distance == nearest).map(|(_, name)| *name);
-            format!("rename it to {}, or remove it", join(candidates.collect(), " or "))
+            let candidates = names.iter().take_while(|(distance, _)| *distance == nearest);
+            format!("rename it to {}, or remove it", candidates.map(|(_, name)| name).join(" or "))
         }
         None => {
             let more = if names.len() > MAX_SUGGESTED_FIELD_NAMES { " and others" } else { "" };
-            let names = names.into_iter().take(MAX_SUGGESTED_FIELD_NAMES).map(|(_, name)| name);
-            format!("remove it, or correct its name; valid fields are {}{more}", join(names.collect(), ", "))
+            let names = names.into_iter().take(MAX_SUGGESTED_FIELD_NAMES).map(|(_, name)| name).join(", ");
+            format!("remove it, or correct its name; valid fields are {names}{more}")
         }
     }
 }

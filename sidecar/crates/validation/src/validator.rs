@@ -18,10 +18,13 @@ use super::{
 pub const MAX_CONFIG_BYTES: usize = 1024 * 1024;
 
 /// Validates configurations. Creating one takes about a millisecond, because it generates the schema.
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub struct Validator {
+    #[ctor(expr(crds::generate::config_schema()))]
     schema: Value,
+    /// The address of the sidecar's admin endpoints, which no listener may use.
     admin_address: SocketAddr,
+    #[ctor(default)]
     template_errors_are_warnings: bool,
 }
 
@@ -36,16 +39,6 @@ pub struct ValidatedConfig {
 }
 
 impl Validator {
-    /// Creates a validator. `admin` is the address of the sidecar's admin endpoints, which no listener may
-    /// use.
-    pub fn new(admin: SocketAddr) -> Self {
-        Self {
-            schema: crds::generate::config_schema(),
-            admin_address: admin,
-            template_errors_are_warnings: false,
-        }
-    }
-
     /// Downgrades template errors to warnings, because a sidecar must be able to start from a stored
     /// configuration that has them.
     #[must_use]

@@ -267,9 +267,7 @@ impl std::str::FromStr for ListenAddress {
             _ => {
                 let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
                 let ip: IpAddr = bracketed.unwrap_or(host).parse().map_err(|_| EXPECTED_FORMAT_MESSAGE)?;
-                if bracketed.is_some() != ip.is_ipv6() {
-                    return Err(EXPECTED_FORMAT_MESSAGE);
-                }
+                (bracketed.is_some() == ip.is_ipv6()).ok_or(EXPECTED_FORMAT_MESSAGE)?;
                 Some(ip)
             }
         };

@@ -21,12 +21,10 @@ use super::{
     secret::SecretPaths,
     site::{SiteArgument, SiteEndpoint, SiteParseError},
 };
+use crate::command::inline_config::address_sources;
 
 /// The listener name in logs and metrics.
 const LISTENER_NAME: &str = "sidekick";
-
-/// Maximum number of addresses that the configuration schema allows in one backend source.
-const MAX_ADDRESSES_PER_SOURCE: usize = 16;
 
 /// Number of failed health checks after which a server is marked down. With two checks, a failure is still
 /// detected as quickly as in MinIO's sidekick.
@@ -56,10 +54,9 @@ pub(super) enum BalanceArgsError {
     SigningWithoutHost(u16),
 }
 
-pub(super) fn build_config(
-    arguments: &BalanceArgs,
-    host_info: &HostEnvironment,
-) -> Result<SidecarConfig, BalanceArgsError> {
+type Result<T, E = BalanceArgsError> = std::result::Result<T, E>;
+
+pub(super) fn build_config(arguments: &BalanceArgs, host_info: &HostEnvironment) -> Result<SidecarConfig> {
     if arguments.sign_region.is_some() && arguments.address.ip.is_none() {
         return Err(BalanceArgsError::SigningWithoutHost(arguments.address.port));
     }
@@ -95,10 +92,7 @@ pub(super) fn build_config(
 }
 
 /// Builds the cache configuration. clap ensures that an endpoint comes with a bucket and credentials.
-fn cache_config(
-    arguments: &BalanceArgs,
-    host_info: &HostEnvironment,
-) -> Result<Option<Cache>, BalanceArgsError> {
+fn cache_config(arguments: &BalanceArgs, host_info: &HostEnvironment) -> Result<Option<Cache>> {
     let mut settings = CacheSettings {
         revalidate_after: arguments.cache_revalidate_after,
         public_prefixes: arguments.cache_public_prefix.clone(),
@@ -142,10 +136,7 @@ fn wildcard_address(host_info: &HostEnvironment) -> IpAddr {
     if host_info.supports_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
 }
 
-fn listener_tls(
-    arguments: &BalanceArgs,
-    host_info: &HostEnvironment,
-) -> Result<Option<ListenerTls>, BalanceArgsError> {
+fn listener_tls(arguments: &BalanceArgs, host_info: &HostEnvironment) -> Result<Option<ListenerTls>> {
     if !arguments.auto_tls_host.is_empty() {
         let hosts = arguments.auto_tls_host.iter().map(|host| host.parse());
         let hosts = hosts.collect::<Result<_, _>>().map_err(BalanceArgsError::AutoTlsHost)?;
@@ -168,7 +159,7 @@ fn listener_tls(
     }))
 }
 
-fn backend_tls(arguments: &BalanceArgs) -> Result<BackendTls, BalanceArgsError> {
+fn backend_tls(arguments: &BalanceArgs) -> Result<BackendTls> {
     let client_certificate = match (&arguments.client_cert, &arguments.client_key) {
         (Some(certificate), Some(key)) => Some(KeyPairFiles {
             certificate_file: path_to_string(certificate, "--client-cert")?,
@@ -189,11 +180,11 @@ fn backend_tls(arguments: &BalanceArgs) -> Result<BackendTls, BalanceArgsError> 
     })
 }
 
-fn path_to_string(path: &Path, flag: &'static str) -> Result<String, BalanceArgsError> {
+fn path_to_string(path: &Path, flag: &'static str) -> Result<String> {
     path.to_str().map(str::to_owned).ok_or(BalanceArgsError::NonUtf8Path { flag })
 }
 
-fn build_site(site: &SiteArgument, number: usize, arguments: &BalanceArgs) -> Result<Site, BalanceArgsError> {
+fn build_site(site: &SiteArgument, number: usize, arguments: &BalanceArgs) -> Result<Site> {
     let mut addresses = Vec::new();
     let mut sources = Vec::new();
     for endpoint in &site.endpoints {
@@ -205,9 +196,7 @@ fn build_site(site: &SiteArgument, number: usize, arguments: &BalanceArgs) -> Re
             })),
         }
     }
-    sources.extend(
-        addresses.chunks(MAX_ADDRESSES_PER_SOURCE).map(|chunk| BackendSource::Addresses(chunk.to_vec())),
-    );
+    sources.extend(address_sources(&addresses));
     let backends = sources.into_iter().map(WeightedSource::from).collect();
     let tls = site.uses_tls.then(|| backend_tls(arguments)).transpose()?;
     let aws_sigv4 = arguments.sign_region.as_ref().map(|region| AwsSigv4 {

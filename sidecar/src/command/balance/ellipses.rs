@@ -23,9 +23,7 @@ pub(super) fn expand_url_ranges(pattern: &str) -> Result<Vec<String>, UrlRangeEr
     let mut rest = pattern;
     while let Some((literal, tail)) = rest.split_once('{') {
         let (range, tail) = tail.split_once('}').ok_or(UrlRangeError::UnbalancedBraces)?;
-        if literal.contains('}') || range.contains('{') {
-            return Err(UrlRangeError::UnbalancedBraces);
-        }
+        (!literal.contains('}') && !range.contains('{')).ok_or(UrlRangeError::UnbalancedBraces)?;
         let numbers = expand_range(range, MAX_EXPANDED_URLS / urls.len())?;
         urls = urls
             .iter()
@@ -33,9 +31,7 @@ pub(super) fn expand_url_ranges(pattern: &str) -> Result<Vec<String>, UrlRangeEr
             .collect();
         rest = tail;
     }
-    if rest.contains('}') {
-        return Err(UrlRangeError::UnbalancedBraces);
-    }
+    (!rest.contains('}')).ok_or(UrlRangeError::UnbalancedBraces)?;
     urls.iter_mut().for_each(|url| url.push_str(rest));
     Ok(urls)
 }
@@ -53,12 +49,8 @@ fn expand_range(range: &str, max_len: usize) -> Result<Vec<String>, UrlRangeErro
         (None, Some((low, high))) => (low, high, false),
         (None, None) => return Err(invalid()),
     };
-    if low > high {
-        return Err(UrlRangeError::DescendingRange(range.to_owned()));
-    }
-    if high - low >= max_len as u64 {
-        return Err(UrlRangeError::TooManyUrls);
-    }
+    (low <= high).ok_or_else(|| UrlRangeError::DescendingRange(range.to_owned()))?;
+    (high - low < max_len as u64).ok_or(UrlRangeError::TooManyUrls)?;
     let width = if first.len() > 1 && first.starts_with('0') { last.len() } else { 0 };
     let number = |value| if decimal { format!("{value:0width$}") } else { format!("{value:0width$x}") };
     Ok((low..=high).map(number).collect())

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::bail;
+use anyhow::{Result, bail};
 use sidecar_core::{
     config::{Problem, source::ConfigDocument},
     telemetry::log,
@@ -39,7 +39,7 @@ use crate::{runtime, top};
 const TABLE_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the load balancer until a signal arrives or the user closes the live status table.
-pub(super) fn execute(arguments: BalanceArgs) -> anyhow::Result<()> {
+pub(super) fn execute(arguments: BalanceArgs) -> Result<()> {
     // The secret files exist only as long as this value lives.
     let secrets = SecretFiles::from_args(&arguments)?;
     let secret_paths = secrets.paths.clone();
@@ -61,10 +61,7 @@ pub(super) fn execute(arguments: BalanceArgs) -> anyhow::Result<()> {
     if show_table { run_with_table(options, &stop) } else { Ok(runtime::run(options)?) }
 }
 
-fn build_config_document(
-    arguments: &BalanceArgs,
-    host_info: &HostEnvironment,
-) -> anyhow::Result<ConfigDocument> {
+fn build_config_document(arguments: &BalanceArgs, host_info: &HostEnvironment) -> Result<ConfigDocument> {
     inline_config::to_validated_document(
         &config::build_config(arguments, host_info)?,
         arguments.admin_address,
@@ -121,7 +118,7 @@ fn site_number_from_field_path(field: &str) -> Option<usize> {
 }
 
 /// Runs the server on a separate thread and the live table on this one.
-fn run_with_table(mut options: runtime::RuntimeOptions, stop: &CancellationToken) -> anyhow::Result<()> {
+fn run_with_table(mut options: runtime::RuntimeOptions, stop: &CancellationToken) -> Result<()> {
     let (serving, admin_address_rx) = oneshot::channel();
     let announcer = options.admin_address_tx.replace(serving);
     let server = thread::Builder::new().name("control".to_owned()).spawn(move || runtime::run(options))?;

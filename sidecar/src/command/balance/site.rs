@@ -56,25 +56,17 @@ impl SiteArgument {
         let mut tls = None;
         let mut endpoints = Vec::new();
         for pool in text.split(',').map(str::trim) {
-            if pool.is_empty() {
-                return Err(SiteParseError::Empty);
-            }
-            if pool.contains('@') {
-                return Err(SiteParseError::HasUserInfo);
-            }
+            (!pool.is_empty()).ok_or(SiteParseError::Empty)?;
+            (!pool.contains('@')).ok_or(SiteParseError::HasUserInfo)?;
             for url in expand_url_ranges(pool)
                 .map_err(|error| SiteParseError::InvalidRange(redact_url(pool), error))?
             {
                 let (secure, endpoint) = parse_endpoint(&url)?;
-                if *tls.get_or_insert(secure) != secure {
-                    return Err(SiteParseError::MixedSchemes);
-                }
+                (*tls.get_or_insert(secure) == secure).ok_or(SiteParseError::MixedSchemes)?;
                 if !endpoints.contains(&endpoint) {
                     endpoints.push(endpoint);
                 }
-                if endpoints.len() > MAX_EXPANDED_URLS {
-                    return Err(SiteParseError::TooManyServers);
-                }
+                (endpoints.len() <= MAX_EXPANDED_URLS).ok_or(SiteParseError::TooManyServers)?;
             }
         }
         Ok(Self { uses_tls: tls == Some(true), endpoints })
@@ -83,9 +75,7 @@ impl SiteArgument {
 
 fn parse_endpoint(url: &str) -> Result<(bool, SiteEndpoint), SiteParseError> {
     let redacted = || redact_url(url);
-    if !url.contains("://") {
-        return Err(SiteParseError::InvalidScheme(redacted()));
-    }
+    url.contains("://").ok_or_else(|| SiteParseError::InvalidScheme(redacted()))?;
     let uri: Uri = url.parse().map_err(|_| SiteParseError::InvalidUrl(redacted()))?;
     let tls = match uri.scheme() {
         Some(scheme) if *scheme == Scheme::HTTP => false,
@@ -94,9 +84,7 @@ fn parse_endpoint(url: &str) -> Result<(bool, SiteEndpoint), SiteParseError> {
     };
     let authority = uri.authority().ok_or_else(|| SiteParseError::InvalidUrl(redacted()))?;
     let is_host_only = matches!(uri.path(), "" | "/") && uri.query().is_none() && !url.contains('#');
-    if !is_host_only {
-        return Err(SiteParseError::HasPathOrQuery(redacted()));
-    }
+    is_host_only.ok_or_else(|| SiteParseError::HasPathOrQuery(redacted()))?;
     // `port_u16` returns `None` for both `host:` and `host:99999`.
     let port_suffix = authority.as_str().strip_prefix(authority.host()).unwrap_or_default();
     let port = match (port_suffix, authority.port_u16()) {

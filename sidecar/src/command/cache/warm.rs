@@ -2,8 +2,8 @@
 //! that none has been evicted to make room for the others.
 
 use std::{
-    cell::Cell,
-    collections::HashSet,
+    cell::{Cell, RefCell},
+    collections::{BTreeSet, HashSet},
     error::Error,
     io::Write,
     ops::Range,
@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use aws_sdk_s3::{
     Client,
     config::{
@@ -25,7 +25,11 @@ use aws_sdk_s3::{
 use clap::Args;
 use crds::{
     config::AwsSigv4,
-    names::{S3_PORT, volumes},
+    names::{
+        S3_PORT,
+        cache_zones::{OTHER_ZONES_HEADER, OWN_ZONE, TARGET_HEADER},
+        volumes,
+    },
     pluralize,
     units::{HttpUrl, redact_url},
 };
@@ -77,6 +81,10 @@ pub(super) struct WarmArgs {
     /// State directory of the sidecar, whose key lets the command act as the pod on a site with asPod
     #[arg(long, value_name = "DIR", default_value = volumes::STATE_PATH)]
     state_dir: PathBuf,
+
+    /// Fill only this sidecar's zone of a cache group, so that no bytes cross zones
+    #[arg(long)]
+    own_zone: bool,
 }
 
 /// Where a response was served from, according to its `Cache-Status` header.
@@ -114,6 +122,9 @@ struct Warmer<'a> {
     host: Option<&'a str>,
     bucket: &'a str,
     prefix: &'a str,
+    /// The zone that is being filled.
+    zone: String,
+    other_zones: RefCell<BTreeSet<String>>,
     downloaded_bytes: Cell<u64>,
     listed_objects: Cell<usize>,
     is_verifying: Cell<bool>,
@@ -134,7 +145,7 @@ impl WarmArgs {
 
     /// Warms the cache through `endpoint` and returns a summary for the user. Fails if an object stays
     /// uncached, unless it is below the bucket's `minSize`.
-    pub(super) async fn run(&self, endpoint: &str, signing: Option<&AwsSigv4>) -> anyhow::Result<String> {
+    pub(super) async fn run(&self, endpoint: &str, signing: Option<&AwsSigv4>) -> Result<String> {
         // Accept the `s3://` prefix that `aws s3` uses.
         let location = self.objects.strip_prefix("s3://").unwrap_or(&self.objects);
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
@@ -142,44 +153,65 @@ impl WarmArgs {
         if let Some(key) = self.listener_key(signing) {
             client = Client::from_conf(client.config().to_builder().credentials_provider(key).build());
         }
-        let warmer = Warmer {
+        let mut warmer = Warmer {
             client,
             endpoint,
             host: self.host.as_deref(),
             bucket,
             prefix,
+            zone: OWN_ZONE.to_owned(),
+            other_zones: RefCell::default(),
             downloaded_bytes: Cell::new(0),
             listed_objects: Cell::new(0),
             is_verifying: Cell::new(false),
             reported_at: Cell::new(Instant::now()),
         };
+        let summary = warmer.fill_zone(location).await;
+        let other_zones = Vec::from_iter(warmer.other_zones.take());
+        if self.own_zone || other_zones.is_empty() {
+            return summary;
+        }
+        // A zone that fails must not leave the later ones empty.
+        let mut failures = Vec::from_iter(summary.as_ref().err().map(|error| format!("here: {error:#}")));
+        for zone in &other_zones {
+            warmer.zone.clone_from(zone);
+            if let Err(error) = warmer.fill_zone(location).await {
+                failures.push(format!("in zone {zone}: {error:#}"));
+            }
+        }
+        anyhow::ensure!(failures.is_empty(), "{}", failures.join("; "));
+        Ok(format!("{}, here and in {}", summary?, other_zones.join(", ")))
+    }
+}
+
+impl Warmer<'_> {
+    async fn fill_zone(&self, location: &str) -> Result<String> {
+        self.is_verifying.set(false);
         let mut warmed = HashSet::new();
-        warmer
-            .for_each_page(async |page| {
-                warmed.extend(page.iter().map(|object| object.version));
-                warmer.read_until_cached(plan_reads(&page)).await
-            })
-            .await?;
-        warmer.is_verifying.set(true);
+        self.for_each_page(async |page| {
+            warmed.extend(page.iter().map(|object| object.version));
+            self.read_until_cached(plan_reads(&page)).await
+        })
+        .await?;
+        self.is_verifying.set(true);
         let mut objects = 0;
         let mut cached = 0;
         let mut example_failure = None;
-        warmer
-            .for_each_page(async |mut page| {
-                // Objects that were written in the meantime do not count.
-                page.retain(|object| warmed.contains(&object.version));
-                let mut uncached = warmer.read_all(plan_reads(&page)).await?;
-                if let Some(((object, _), _)) =
-                    uncached.iter().find(|(_, source)| *source == ResponseSource::Backend)
-                {
-                    example_failure.get_or_insert_with(|| object.key.clone());
-                }
-                uncached.dedup_by_key(|((object, _), _)| object.version);
-                objects += page.len();
-                cached += page.len() - uncached.len();
-                Ok(())
-            })
-            .await?;
+        self.for_each_page(async |mut page| {
+            // Objects that were written in the meantime do not count.
+            page.retain(|object| warmed.contains(&object.version));
+            let mut uncached = self.read_all(plan_reads(&page)).await?;
+            if let Some(((object, _), _)) =
+                uncached.iter().find(|(_, source)| *source == ResponseSource::Backend)
+            {
+                example_failure.get_or_insert_with(|| object.key.clone());
+            }
+            uncached.dedup_by_key(|((object, _), _)| object.version);
+            objects += page.len();
+            cached += page.len() - uncached.len();
+            Ok(())
+        })
+        .await?;
         if let Some(key) = example_failure {
             anyhow::bail!(
                 "only {cached} of {objects} objects are cached, and {key} is not; check that the objects are \
@@ -197,14 +229,9 @@ impl WarmArgs {
             }
         })
     }
-}
 
-impl Warmer<'_> {
     /// Lists the objects that are not empty.
-    async fn for_each_page(
-        &self,
-        mut visit: impl AsyncFnMut(Vec<ListedObject>) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    async fn for_each_page(&self, mut visit: impl AsyncFnMut(Vec<ListedObject>) -> Result<()>) -> Result<()> {
         let mut next = None;
         self.listed_objects.set(0);
         loop {
@@ -231,7 +258,7 @@ impl Warmer<'_> {
     }
 
     /// Repeats the reads until they are hits, or until that makes no more progress.
-    async fn read_until_cached(&self, mut uncached: Vec<Read<'_>>) -> anyhow::Result<()> {
+    async fn read_until_cached(&self, mut uncached: Vec<Read<'_>>) -> Result<()> {
         let mut stalled_passes = 0;
         while !uncached.is_empty() && stalled_passes < MAX_PASSES_WITHOUT_PROGRESS {
             let count = uncached.len();
@@ -251,7 +278,7 @@ impl Warmer<'_> {
     }
 
     /// Returns the reads that were not hits, in order.
-    async fn read_all<'a>(&self, reads: Vec<Read<'a>>) -> anyhow::Result<Vec<(Read<'a>, ResponseSource)>> {
+    async fn read_all<'a>(&self, reads: Vec<Read<'a>>) -> Result<Vec<(Read<'a>, ResponseSource)>> {
         let (headers, bodies): (Vec<_>, Vec<_>) =
             reads.into_iter().partition(|(_, portion)| *portion == Portion::Headers);
         let mut misses = Vec::new();
@@ -269,13 +296,13 @@ impl Warmer<'_> {
         Ok(misses)
     }
 
-    async fn read(&self, (object, portion): &Read<'_>) -> anyhow::Result<ResponseSource> {
+    async fn read(&self, (object, portion): &Read<'_>) -> Result<ResponseSource> {
         let key = &object.key;
-        let cache_status = Arc::new(Mutex::new(String::new()));
-        let last_status = Arc::clone(&cache_status);
-        // The SDK does not expose the `Cache-Status` header, so read it with an interceptor.
+        let headers = Arc::new(Mutex::new(None));
+        let last_headers = Arc::clone(&headers);
+        // The SDK does not expose the sidecar's headers, so read them with an interceptor.
         let interceptor = ResponseInterceptor(move |response: &mut HttpResponse| {
-            response.headers().get("cache-status").unwrap_or_default().clone_into(&mut last_status.lock());
+            *last_headers.lock() = Some(response.headers().clone());
         });
         let get = self.client.get_object().bucket(self.bucket).key(key);
         let get = match portion {
@@ -283,12 +310,18 @@ impl Warmer<'_> {
             Portion::Range(range) => get.range(format!("bytes={}-{}", range.start, range.end - 1)),
         };
         let get = get.customize().mutate_request(self.host_rewriter()).interceptor(interceptor);
+        let zone = self.zone.clone();
+        let get = get
+            .mutate_request(move |request| drop(request.headers_mut().insert(TARGET_HEADER, zone.clone())));
         let mut output = match get.send().await {
             Ok(output) => output,
             Err(error) if error.code() == Some("NoSuchKey") => return Ok(ResponseSource::ObjectDeleted),
             Err(error) => anyhow::bail!("{key}: {}", describe_sdk_error(&error)),
         };
-        let status = cache_status.lock().clone();
+        let headers = headers.lock().take().unwrap_or_default();
+        let status = Vec::from_iter(headers.get_all("cache-status")).join(", ");
+        let zones = headers.get(OTHER_ZONES_HEADER).unwrap_or_default().split_whitespace();
+        self.other_zones.borrow_mut().extend(zones.map(str::to_owned));
         // Read the body only if the cache is storing it. During the verification, that would evict other objects.
         let wants_body =
             status.contains("; stored") && *portion != Portion::Headers && !self.is_verifying.get();
@@ -297,6 +330,8 @@ impl Warmer<'_> {
         }
         self.report_progress();
         Ok(match portion {
+            // The sidecar has done the read itself, because no member in that zone would.
+            _ if self.zone != OWN_ZONE && !status.contains("detail=group") => ResponseSource::Backend,
             _ if HIT_STATUSES.iter().any(|hit| status.contains(hit)) => ResponseSource::Cache,
             Portion::Whole if status.contains("detail=too-small") => ResponseSource::TooSmall,
             _ => ResponseSource::Backend,

@@ -14,10 +14,8 @@ use crds::{
     names::KV_PEERS_PORT,
     units::{AddressPattern, ByteSize, DnsName, Duration, ListenAddress},
 };
-use sidecar_core::telemetry::log;
 
-/// Maximum number of addresses that the configuration schema allows in one backend source.
-const MAX_ADDRESSES_PER_SOURCE: usize = 16;
+use crate::command::{LogArgs, inline_config::address_sources};
 
 const CLIENT_PORT_ENV: &str = "CLIENT_PORT";
 const PEER_PORT_ENV: &str = "PEER_PORT";
@@ -107,13 +105,8 @@ pub(super) struct KvServeArgs {
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     pub(super) admin_address: SocketAddr,
 
-    /// Log level
-    #[arg(long, value_enum, default_value = "info")]
-    pub(super) log_level: log::Level,
-
-    /// Log format [default: text on a terminal, otherwise json]
-    #[arg(long, value_enum)]
-    pub(super) log_format: Option<log::Format>,
+    #[command(flatten)]
+    pub(super) log: LogArgs,
 }
 
 /// An invalid `sidecar kv` flag. The message includes a remedy.
@@ -213,10 +206,7 @@ impl KvServeArgs {
             socket_addr.to_string().parse().map_err(|_| KvArgsError::InvalidPeer(peer.clone()))
         };
         let addresses = self.peers.iter().map(parse_peer).collect::<Result<Vec<_>, _>>()?;
-        Ok(addresses
-            .chunks(MAX_ADDRESSES_PER_SOURCE)
-            .map(|chunk| BackendSource::Addresses(chunk.to_vec()).into())
-            .collect())
+        Ok(address_sources(&addresses).map(Into::into).collect())
     }
 }
 

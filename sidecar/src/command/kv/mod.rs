@@ -9,7 +9,7 @@ mod transfer;
 use std::{num::NonZeroUsize, process::ExitCode};
 
 use clap::{Args, Subcommand};
-use sidecar_core::{config::Problem, telemetry::log};
+use sidecar_core::config::Problem;
 
 use self::{
     arguments::KvServeArgs,
@@ -77,7 +77,7 @@ impl KvArgs {
 
 /// Serves until a signal arrives.
 fn run_store(arguments: KvServeArgs) -> anyhow::Result<ExitCode> {
-    log::init(arguments.log_level, arguments.log_format);
+    arguments.log.init();
     let config = arguments.build_config(|name| std::env::var(name).ok())?;
     let document = inline_config::to_validated_document(
         &config,

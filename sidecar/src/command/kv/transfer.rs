@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use clap::Args;
 use kv_export::{Base64, DATABASE_COUNT, Record, RedisImportArgs, read_records, redis_url};
 
@@ -46,7 +46,7 @@ pub(super) struct ImportArgs {
 }
 
 impl ExportArgs {
-    pub(super) fn execute(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn execute(self) -> Result<ExitCode> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let store = StoreClient::new(self.store_address.address.clone());
         let mut output = terminal_output::data_stdout();
@@ -57,12 +57,7 @@ impl ExportArgs {
         Ok(ExitCode::SUCCESS)
     }
 
-    async fn export(
-        &self,
-        store: &StoreClient,
-        database: Option<u8>,
-        output: &mut impl Write,
-    ) -> anyhow::Result<()> {
+    async fn export(&self, store: &StoreClient, database: Option<u8>, output: &mut impl Write) -> Result<()> {
         let mut after = None;
         loop {
             let page = store.list_values(database, &self.prefix, after.as_deref()).await?;
@@ -86,7 +81,7 @@ impl ExportArgs {
 }
 
 impl ImportArgs {
-    pub(super) fn execute(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn execute(self) -> Result<ExitCode> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut line = String::new();
         if self.url_on_stdin {
@@ -109,7 +104,7 @@ impl ImportArgs {
         for record in records {
             let ttl = record.ttl_parameter();
             runtime
-                .block_on(store.put_in_database(record.database, &record.key, record.value.0, ttl))
+                .block_on(store.put(record.database, &record.key, record.value.0, ttl))
                 .with_context(|| format!("imported only the keys before {:?}", record.key))?;
         }
         writeln!(terminal_output::stdout(), "imported {total}")?;

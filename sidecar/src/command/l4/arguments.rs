@@ -8,7 +8,8 @@ use crds::{
     config::L4BalanceAlgorithm,
     units::{AddressPattern, DnsName},
 };
-use sidecar_core::telemetry::log;
+
+use crate::command::LogArgs;
 
 /// A drop-in replacement for the SideLB TCP and UDP load balancer.
 #[derive(Debug, Clone, Args)]
@@ -36,13 +37,8 @@ pub(in crate::command) struct L4Args {
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     pub(super) admin_address: SocketAddr,
 
-    /// Log level
-    #[arg(long, value_enum, default_value = "info")]
-    pub(super) log_level: log::Level,
-
-    /// Log format [default: text on a terminal, otherwise json]
-    #[arg(long, value_enum)]
-    pub(super) log_format: Option<log::Format>,
+    #[command(flatten)]
+    pub(super) log: LogArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -165,9 +161,7 @@ impl L4Options {
                 Some(_) => return Err(L4ArgsError::UnknownArgument(argument.clone())),
             }
         }
-        if backends.is_empty() && dns_backends.is_empty() {
-            return Err(L4ArgsError::NoBackends);
-        }
+        (!backends.is_empty() || !dns_backends.is_empty()).ok_or(L4ArgsError::NoBackends)?;
         Ok(Self {
             listen,
             backends,
@@ -187,9 +181,7 @@ fn set_once<T>(slot: &mut Option<T>, name: &'static str, value: T) -> Result<(),
 
 /// Parses a backend address. `argument` is the full argument that contains it, for error messages.
 fn parse_backend(argument: &str, address: &str) -> Result<AddressPattern, L4ArgsError> {
-    if !address.contains(':') {
-        return Err(L4ArgsError::UnknownArgument(argument.to_owned()));
-    }
+    address.contains(':').ok_or_else(|| L4ArgsError::UnknownArgument(argument.to_owned()))?;
     address.parse().map_err(|error: crds::units::ValueError| {
         let is_dns_name = address.rsplit_once(':').is_some_and(|(host, _)| host.parse::<DnsName>().is_ok());
         let remedy = if is_dns_name { "; for a DNS name, use ring_domain=HOST:PORT" } else { "" };

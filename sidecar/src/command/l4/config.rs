@@ -9,12 +9,10 @@ use crds::{
 };
 
 use super::arguments::{GroupBy, L4Options, L4Protocol};
+use crate::command::inline_config::address_sources;
 
 /// The listener name in logs and metrics.
 const LISTENER_NAME: &str = "sidelb";
-
-/// Maximum number of addresses that the configuration schema allows in one backend source.
-const MAX_ADDRESSES_PER_SOURCE: usize = 16;
 
 pub(super) fn build_config(options: &L4Options, group_by: GroupBy) -> SidecarConfig {
     let address = ListenAddress::Ip(options.listen.ip());
@@ -47,9 +45,5 @@ fn backend_sources(options: &L4Options, group_by: GroupBy) -> Vec<WeightedSource
     let names = options.dns_backends.iter().map(|(host, port)| {
         BackendSource::Dns(DnsBackend { group_by, ..DnsBackend::new(host.clone(), *port) })
     });
-    let addresses = options
-        .backends
-        .chunks(MAX_ADDRESSES_PER_SOURCE)
-        .map(|chunk| BackendSource::Addresses(chunk.to_vec()));
-    addresses.chain(names).map(WeightedSource::from).collect()
+    address_sources(&options.backends).chain(names).map(WeightedSource::from).collect()
 }

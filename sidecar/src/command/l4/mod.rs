@@ -16,8 +16,8 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, bail};
-use sidecar_core::{config::source::ConfigDocument, telemetry::log};
+use anyhow::{Context, ensure};
+use sidecar_core::config::source::ConfigDocument;
 
 pub(super) use self::arguments::{EXAMPLES, L4Args};
 use self::arguments::{L4Options, merge_env_arguments};
@@ -37,7 +37,7 @@ pub(super) fn execute(arguments: L4Args) -> anyhow::Result<()> {
         return check_status(Path::new(STATUS_SOCKET));
     }
     let document = build_config_document(&arguments)?;
-    log::init(arguments.log_level, arguments.log_format);
+    arguments.log.init();
     runtime::run(runtime::RuntimeOptions {
         status_socket: Some(STATUS_SOCKET.into()),
         ..inline_config::runtime_options(document, arguments.admin_address, arguments.threads)
@@ -68,8 +68,6 @@ fn check_status(path: &Path) -> anyhow::Result<()> {
         .write_all(b"Q")
         .and_then(|()| Read::take(&mut stream, 64).read_to_string(&mut response))
         .with_context(|| format!("no response from {display_path}"))?;
-    if response.trim() != HEALTHY {
-        bail!("no healthy backend");
-    }
+    ensure!(response.trim() == HEALTHY, "no healthy backend");
     Ok(())
 }

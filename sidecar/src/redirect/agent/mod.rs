@@ -130,9 +130,7 @@ impl NodeAgent {
     }
 
     async fn install_rules(&self, process: WaitingProcess) -> Result<(), AgentError> {
-        if self.host_namespaces.contains(&process.network_id) {
-            return Err(AgentError::HostNetwork);
-        }
+        (!self.host_namespaces.contains(&process.network_id)).ok_or(AgentError::HostNetwork)?;
         let api = Api::<Pod>::namespaced(self.client.clone(), &process.pod_namespace);
         let pod = time::timeout(API_TIMEOUT, api.get(&process.pod_name))
             .await
@@ -150,12 +148,8 @@ impl NodeAgent {
 fn rules_for_process(pod: &Pod, node: &str, cgroups: &str) -> Result<RedirectArgs, AgentError> {
     let spec = pod.spec.as_ref().filter(|spec| spec.node_name.as_deref() == Some(node));
     let spec = spec.ok_or(AgentError::OtherNode)?;
-    if spec.host_network == Some(true) {
-        return Err(AgentError::HostNetwork);
-    }
-    if !cgroup_markers(pod).any(|marker| cgroups.contains(&marker)) {
-        return Err(AgentError::ForeignProcess);
-    }
+    (spec.host_network != Some(true)).ok_or(AgentError::HostNetwork)?;
+    cgroup_markers(pod).any(|marker| cgroups.contains(&marker)).ok_or(AgentError::ForeignProcess)?;
     let container =
         spec.init_containers.iter().flatten().find(|container| container.name == REDIRECT_CONTAINER);
     let args =

@@ -39,14 +39,11 @@ pub(super) const NLM_F_CREATE: u16 = 0x400;
 pub(super) const NLM_F_APPEND: u16 = 0x800;
 
 /// A builder for a sequence of netlink attributes.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, educe::Educe)]
+#[educe(Default(new))]
 pub(super) struct NetlinkAttrs(Vec<u8>);
 
 impl NetlinkAttrs {
-    pub(super) fn new() -> Self {
-        Self::default()
-    }
-
     pub(super) fn put_bytes(mut self, kind: u16, value: &[u8]) -> Self {
         let length = u16::try_from(2 * size_of::<u16>() + value.len()).unwrap_or(u16::MAX);
         self.0.extend(length.to_ne_bytes());
@@ -148,12 +145,8 @@ impl NetlinkBatch {
 /// Parses the ACKs and errors in a packet from the kernel, each with its sequence number.
 fn parse_acks(mut packet: &[u8]) -> Vec<(u32, Result<(), Errno>)> {
     let mut acks = Vec::new();
-    let read_u32 = |offset: usize, packet: &[u8]| {
-        packet
-            .get(offset..offset + size_of::<u32>())
-            .and_then(|bytes| bytes.try_into().ok())
-            .map(u32::from_ne_bytes)
-    };
+    let read_u32 =
+        |offset: usize, packet: &[u8]| packet.get(offset..)?.first_chunk().copied().map(u32::from_ne_bytes);
     while let (Some(length), Some(sequence)) = (read_u32(0, packet), read_u32(8, packet)) {
         let is_error = packet[4..6] == NLMSG_ERROR.to_ne_bytes();
         if let Some(code) = read_u32(NLMSG_HDRLEN, packet).filter(|_| is_error) {

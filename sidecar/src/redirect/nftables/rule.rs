@@ -54,9 +54,10 @@ const TCP_SYN: u8 = 0x02;
 const TCP_ACK: u8 = 0x10;
 
 /// The kernel evaluates a rule from left to right, and stops at the first part that does not match or fails.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_ctor::ctor)]
 pub(crate) struct Rule {
     family: IpFamily,
+    #[ctor(expr(NetlinkAttrs::new()))]
     pub(super) expressions: NetlinkAttrs,
 }
 
@@ -86,10 +87,6 @@ pub(crate) enum ConntrackState {
 }
 
 impl Rule {
-    pub(crate) fn new(family: IpFamily) -> Self {
-        Self { family, expressions: NetlinkAttrs::new() }
-    }
-
     pub(crate) fn when(self, meta: Meta) -> Self {
         self.compare_meta(NFT_CMP_EQ, meta)
     }

@@ -52,11 +52,7 @@ impl ConfiguredListeners {
             Some(Ok(store)) => host.kv_service.apply(store),
             Some(Err(reason)) => {
                 let keeps_previous = host.kv_service.store().is_some();
-                failures.push(RejectedListener {
-                    listener: KV_STORE_DISPLAY_NAME.to_owned(),
-                    reason,
-                    keeps_previous_config: keeps_previous,
-                });
+                failures.push(RejectedListener::new(KV_STORE_DISPLAY_NAME, reason, keeps_previous));
             }
             None => host.kv_service.suspend(),
         }
@@ -118,11 +114,7 @@ impl ConfiguredListeners {
             let previous = close.iter().find_map(|old| running[*old].take_if(can_keep));
             let keeps_previous = previous.is_some();
             self.running.extend(previous);
-            failures.push(RejectedListener {
-                listener: name.to_owned(),
-                reason: Problem::from(&error),
-                keeps_previous_config: keeps_previous,
-            });
+            failures.push(RejectedListener::new(name, Problem::from(&error), keeps_previous));
         }
         for open in running.into_iter().flatten() {
             let listener_name = open.name();
@@ -225,6 +217,7 @@ impl ConfiguredListeners {
         });
         let existing: Vec<(ListenerEndpoint, &[WeightedSource], &BackendSetReceiver)> =
             sets.flatten().collect();
+        let zone = host.discovery.locality().zone.clone();
         let mut subscribe = |endpoint: &ListenerEndpoint, sources: &[WeightedSource]| {
             let mut existing = existing.iter();
             match existing.find(|(from, existing, _)| from == endpoint && *existing == sources) {
@@ -237,6 +230,7 @@ impl ConfiguredListeners {
             services: &host.services,
             health_checks: &self.health_checks,
             subscribe_to_sources: &mut subscribe,
+            zone: zone.as_deref(),
             mesh_spec: None,
             backend_sets: Vec::new(),
         };
@@ -271,11 +265,7 @@ impl ConfiguredListeners {
                 !desired.iter().any(|other| other.config.conflicts_with(&previous.config))
             };
             let previous = previous.filter(is_address_free).cloned();
-            failures.push(RejectedListener {
-                listener: name.to_owned(),
-                reason,
-                keeps_previous_config: previous.is_some(),
-            });
+            failures.push(RejectedListener::new(name, reason, previous.is_some()));
             desired.extend(previous);
         }
         for open in self.running.iter().filter(|open| keeps_store && open.config().is_kv()) {

@@ -98,7 +98,7 @@ impl ListenerManager {
     pub(super) async fn apply(&mut self, config: &RuntimeConfig) -> Vec<RejectedListener> {
         let failures = self.configured.apply(config, &mut self.host).await;
         if let Some(mesh) = &self.mesh {
-            mesh.state().set_written_listeners(self.configured.for_tunnels());
+            mesh.state.set_written_listeners(self.configured.for_tunnels());
         }
         if self.is_pod_terminating {
             self.ask_clients_to_disconnect();
@@ -155,7 +155,7 @@ impl ListenerManager {
     }
 
     pub(super) fn mesh_state(&self) -> Option<&Arc<MeshState>> {
-        self.mesh.as_ref().map(Mesh::state)
+        self.mesh.as_ref().map(|mesh| &mesh.state)
     }
 
     pub(super) fn discovery(&self) -> &Discovery {
@@ -172,7 +172,7 @@ impl ListenerManager {
     /// to disk.
     pub(super) async fn drain(mut self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
-        let tunnels = self.mesh_state().map(|mesh| Arc::clone(mesh.tunnel_client().tunnels()));
+        let tunnels = self.mesh_state().map(|mesh| Arc::clone(mesh.client.tunnels()));
         let [store, proxies] = self.configured.into_listeners();
         let proxies = proxies.chain(self.on_demand.into_listeners());
         let stop_store = async {

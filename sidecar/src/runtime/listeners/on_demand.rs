@@ -110,6 +110,7 @@ fn prepare(
         services: &host.services,
         health_checks: &HealthChecks::default(),
         subscribe_to_sources: &mut |_, sources| spec.subscribe(&mut host.discovery, sources),
+        zone: None,
         mesh_spec: Some(spec),
         backend_sets: Vec::new(),
     };

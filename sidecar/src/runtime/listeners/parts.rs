@@ -55,6 +55,8 @@ pub(crate) struct ListenerBuilder<'a> {
     /// Subscribes a listener to backend sources and returns the resulting backend set.
     pub(crate) subscribe_to_sources:
         &'a mut dyn FnMut(&ListenerEndpoint, &[WeightedSource]) -> BackendSetReceiver,
+    /// This sidecar's zone, for a cache group.
+    pub(crate) zone: Option<&'a str>,
     /// Set if the listener belongs to the mesh.
     pub(crate) mesh_spec: Option<&'a ListenerSpec>,
     /// The backend sets collected for the listener being prepared.
@@ -127,7 +129,7 @@ impl ListenerBuilder<'_> {
         problems: &mut Vec<Problem>,
     ) -> Option<http::ListenerResources> {
         let tls = match &listener.tls {
-            None if listener.name == S3_LISTENER => self.tls.loopback_server(),
+            None if listener.name == S3_LISTENER => self.tls.loopback_server.clone(),
             settings => self.tls_server(settings.as_ref(), ALPN, problems),
         };
         let mut sites = Vec::new();
@@ -148,7 +150,7 @@ impl ListenerBuilder<'_> {
         }
         if let Some(group) = listener.cache_group() {
             let members = (self.subscribe_to_sources)(endpoint, &group.members);
-            let joined = filters.join_cache_group(&listener.name, members, self.tls, previous);
+            let joined = filters.join_cache_group(listener, members, self.zone, self.tls, previous);
             ok_or_record(problems, "cache.group.certificate", joined);
         }
         Some(http::ListenerResources {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use crds::mesh::{EdgeTransport, MeshListenerName};
+use itertools::Itertools;
 use serde::Serialize;
 use top_view::{ListenerProtocol, Report, StoreReport};
 
@@ -120,9 +121,8 @@ impl Graph {
         let Some(node) = self.nodes.get(id) else { return Vec::new() };
         let members = node.members.iter().filter_map(|member| self.nodes.get(member));
         let pods = members.chain([node]).flat_map(|node| &node.pods);
-        let mut pods: Vec<_> = pods.filter(|pod| pod.policy.is_some()).collect();
-        pods.sort_by_key(|pod| !pod.state.is_ready);
-        pods.iter().map(|pod| pod.name.clone()).collect()
+        let pods = pods.filter(|pod| pod.policy.is_some()).sorted_by_key(|pod| !pod.state.is_ready);
+        pods.map(|pod| pod.name.clone()).collect()
     }
 
     fn add_node(&mut self, peer: &Peer) -> (String, &mut Node) {

@@ -27,6 +27,8 @@ use tokio::time::Instant;
 use self::history::History;
 pub use self::{graph::PodMetrics, snapshot::Snapshot};
 
+type Result<T, E = ErrorResponse> = std::result::Result<T, E>;
+
 /// All viewers of a namespace share a snapshot for this long.
 const SNAPSHOT_TTL: Duration = Duration::from_secs(4);
 /// The history of the least recently viewed namespace is dropped beyond this number.
@@ -90,7 +92,7 @@ impl Dashboard {
     }
 
     /// Returns a current snapshot of the namespace in the query.
-    pub async fn snapshot(&self, uri: &Uri) -> Result<Option<Arc<Snapshot>>, ErrorResponse> {
+    pub async fn snapshot(&self, uri: &Uri) -> Result<Option<Arc<Snapshot>>> {
         let namespace = self.namespace(uri)?;
         let mut latest = namespace.latest.lock().await;
         if latest.as_ref().is_none_or(|(taken_at, _)| taken_at.elapsed() >= SNAPSHOT_TTL) {
@@ -104,7 +106,7 @@ impl Dashboard {
         Ok(latest.as_ref().map(|(_, snapshot)| Arc::clone(snapshot)))
     }
 
-    fn namespace(&self, uri: &Uri) -> Result<Arc<ViewedNamespace>, ErrorResponse> {
+    fn namespace(&self, uri: &Uri) -> Result<Arc<ViewedNamespace>> {
         let name = query_value(uri, "namespace").unwrap_or_default();
         // The name becomes part of the API server's URLs.
         if !is_valid_object_name(&name) {
@@ -126,26 +128,20 @@ pub fn query_value(uri: &Uri, name: &str) -> Option<String> {
     pairs.find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.into_owned())
 }
 
-async fn handle_context(State(dashboard): State<Arc<Dashboard>>) -> Result<Response, ErrorResponse> {
+async fn handle_context(State(dashboard): State<Arc<Dashboard>>) -> Result<Response> {
     json_response(&dashboard.source.context().await)
 }
 
-async fn handle_snapshot(
-    State(dashboard): State<Arc<Dashboard>>,
-    uri: Uri,
-) -> Result<Response, ErrorResponse> {
+async fn handle_snapshot(State(dashboard): State<Arc<Dashboard>>, uri: Uri) -> Result<Response> {
     json_response(&dashboard.snapshot(&uri).await?.as_deref())
 }
 
-async fn handle_history(
-    State(dashboard): State<Arc<Dashboard>>,
-    uri: Uri,
-) -> Result<Response, ErrorResponse> {
+async fn handle_history(State(dashboard): State<Arc<Dashboard>>, uri: Uri) -> Result<Response> {
     let node = query_value(&uri, "node").unwrap_or_default();
     json_response(&dashboard.namespace(&uri)?.history.lock().points(&node))
 }
 
-fn json_response(value: &impl Serialize) -> Result<Response, ErrorResponse> {
+fn json_response(value: &impl Serialize) -> Result<Response> {
     let body =
         serde_json::to_vec(value).map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())

@@ -7,10 +7,10 @@ use k8s_openapi::{
     jiff::{SignedDuration, Timestamp},
 };
 use kube::runtime::events::{Event, EventType};
-use operator_injection::sidecar_report::sanitize_within;
+use operator_injection::sidecar_report::{sanitize, sanitize_within};
 use serde::Serialize;
 
-use super::Problem;
+use super::{Problem, format_names};
 
 /// The Events' `reportingComponent`, by which they can be listed.
 pub const EVENT_REPORTER: &str = "sidecar-diagnosis";
@@ -37,7 +37,9 @@ impl Problem {
             None => (EventType::Warning, format!("{:?}", self.code), String::new()),
             Some(lasted) => (EventType::Normal, ENDED_REASON.to_owned(), format!(" Ended after {lasted:#}.")),
         };
-        let mut note = format!("{}.{ending} {} Fix: {}", self.title, self.detail, self.fix);
+        // An Event is read long after that minute.
+        let detail = self.detail.replace("in the last minute", "within a minute");
+        let mut note = format!("{}.{ending} {detail} Fix: {}", self.title, self.fix);
         note.truncate(note.floor_char_boundary(MAX_NOTE_BYTES));
         Event { type_, reason, note: Some(note), action: "Diagnose".to_owned(), secondary: None }
     }
@@ -47,7 +49,8 @@ impl Problem {
 pub fn past_problems(mut events: Vec<v1::Event>, current: &[Problem], now: Timestamp) -> Vec<PastProblem> {
     events.sort_by_key(|event| event.event_time.clone());
     let mut by_title = BTreeMap::new();
-    for v1::Event { metadata, event_time, message, reason, .. } in events {
+    let mut workloads = BTreeMap::<_, Vec<String>>::new();
+    for v1::Event { metadata, event_time, message, reason, involved_object, .. } in events {
         let (Some(namespace), Some(time), Some(message)) = (metadata.namespace, event_time, message) else {
             continue;
         };
@@ -57,9 +60,16 @@ pub fn past_problems(mut events: Vec<v1::Event>, current: &[Problem], now: Times
         by_title.remove(&(namespace.clone(), title.clone(), None));
         let is_current = |problem: &Problem| problem.title == title && problem.affects_namespace(&namespace);
         if now.duration_since(time.0) <= HISTORY && (ending.is_some() || !current.iter().any(is_current)) {
-            by_title
-                .insert((namespace.clone(), title, ending), PastProblem { namespace, time: time.0, message });
+            let key = (namespace.clone(), title, ending);
+            let workload = involved_object.kind.zip(involved_object.name);
+            let workload = workload.map(|(kind, name)| sanitize(&format!("{kind} {name}")));
+            workloads.entry(key.clone()).or_default().extend(workload);
+            by_title.insert(key, PastProblem { namespace, time: time.0, message });
         }
+    }
+    // The text names no caller of a Service without endpoints, and only the account of a Job that has ended.
+    for (key, problem) in &mut by_title {
+        problem.message.extend(format_names(&workloads[key]).map(|names| format!(" Affected: {names}.")));
     }
     let mut past: Vec<_> = by_title.into_values().collect();
     past.sort_by_key(|problem| problem.time);

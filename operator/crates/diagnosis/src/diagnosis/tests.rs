@@ -400,6 +400,20 @@ fn past_problems_are_listed_once_and_only_for_an_hour() {
 }
 
 #[test]
+fn past_problem_names_its_workloads() {
+    let events = [("Job", "migrate"), ("Deployment", "db")].map(|(kind, name)| {
+        let event = json!({
+            "metadata": {"namespace": "shop"}, "involvedObject": {"kind": kind, "name": name},
+            "reason": "CallsDenied", "message": "default is denied by db.", "eventTime": NOW,
+        });
+        serde_json::from_value(event).unwrap()
+    });
+    let past = past_problems(events.into(), &[], NOW.parse().unwrap());
+    let messages: Vec<_> = past.iter().map(|past| &past.message).collect();
+    assert_eq!(messages, ["default is denied by db. Affected: Deployment db, Job migrate."]);
+}
+
+#[test]
 fn denied_cache_member_explains_misses() {
     for (denied, expected) in [(0, Code::CacheMisses), (9, Code::CallsDenied)] {
         let mut survey = shop(&[outbound("cart", json!({"denied": denied, "outcomes": {"denied": denied}}))]);

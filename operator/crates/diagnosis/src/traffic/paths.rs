@@ -4,6 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use crds::diagnosis::Outcome;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::{TrafficCounters, TrafficSummary};
@@ -60,9 +61,7 @@ impl PathTable {
             counters.requests_per_second = Some(counters.requests as f64 / seconds.max(1.0));
             PathTraffic { to, method, path, traffic: counters.summarize() }
         });
-        let mut paths: Vec<_> = paths.collect();
-        paths.sort_by_key(|path| Reverse(path.traffic.counters.requests));
-        paths
+        paths.sorted_by_key(|path| Reverse(path.traffic.counters.requests)).collect()
     }
 }
 

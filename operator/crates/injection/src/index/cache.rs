@@ -11,17 +11,15 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 /// The namespace and name of an object. The namespace is empty for cluster-scoped objects.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord, derive_ctor::ctor)]
 pub struct ObjectKey {
+    #[ctor(into)]
     pub namespace: String,
+    #[ctor(into)]
     pub name: String,
 }
 
 impl ObjectKey {
-    pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self { namespace: namespace.into(), name: name.into() }
-    }
-
     pub fn from_object(object: &impl Resource) -> Self {
         let metadata = object.meta();
         Self::new(metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())

@@ -13,6 +13,7 @@ use crds::{
     settings::{MAX_ITEMS_PER_MESH_RULE, MeshAccess, MeshAllowRule, MeshDefault, MeshMode},
     units::IpNetwork,
 };
+use itertools::Itertools;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,7 @@ pub struct MeshSelection {
 
 /// One policy's share of a configuration's mesh. Rules may not fit in an annotation, so they are only counted.
 /// The configuration lists them in the order of their sources.
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct MeshSource {
@@ -45,13 +47,9 @@ struct MeshSource {
     default: MeshDefault,
     allow_rules: usize,
     open_rules: usize,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     namespaces: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     exclude: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     skip_ports: Vec<u16>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     skip_networks: Vec<IpNetwork>,
 }
 
@@ -171,9 +169,8 @@ impl EffectiveMesh {
 
     /// Returns the policies of the active blocks, starting with the one whose block is largest.
     pub fn policies_by_descending_size(&self) -> Vec<String> {
-        let mut blocks: Vec<&MeshBlock> = self.active_blocks().collect();
-        blocks.sort_by_cached_key(|block| Reverse(to_json(&block.spec).len()));
-        blocks.into_iter().map(|block| block.policy.clone()).collect()
+        let blocks = self.active_blocks().sorted_by_cached_key(|block| Reverse(to_json(&block.spec).len()));
+        blocks.map(|block| block.policy.clone()).collect()
     }
 
     /// Shrinks the block of `policy` to the rules that are already applied. Its accounts stay restricted.

@@ -20,16 +20,15 @@ use sha2::{Digest as _, Sha256};
 
 pub type Digest = [u8; 32];
 
-crds::named_enum! {
-    /// A kind of object that the controller applies. Variants are in apply order, so an object exists before the
-    /// RBAC rules that refer to it.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
-    pub enum OwnedKind {
-        ConfigMap,
-        Service,
-        Role,
-        RoleBinding,
-    }
+/// A kind of object that the controller applies. Variants are in apply order, so an object exists before the
+/// RBAC rules that refer to it.
+#[crds::apply(crds::named_enum!)]
+#[derive(Hash, PartialOrd, Ord, derive_more::Display)]
+pub enum OwnedKind {
+    ConfigMap,
+    Service,
+    Role,
+    RoleBinding,
 }
 
 pub fn config_map_digest(object: &ConfigMap) -> Digest {

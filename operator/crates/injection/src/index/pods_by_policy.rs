@@ -18,10 +18,13 @@ use crate::{
 };
 
 /// The pods of one namespace, grouped by policy name.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, getset::Getters)]
 pub struct PodsByPolicy {
     by_matching_policy: PodGroups,
     by_injected_policy: PodGroups,
+    /// The names of the combined policies (several policies merged into one sidecar) that pods in
+    /// this namespace match or were injected with.
+    #[getset(get = "pub")]
     combined_policy_names: BTreeSet<String>,
     /// For each policy, the others that have won a pod that it selects. Entries stay until the pods are regrouped.
     winners_by_policy: HashMap<String, Arc<BTreeSet<String>>>,
@@ -115,12 +118,6 @@ impl PodsByPolicy {
         self.combined_policy_names.iter().filter(move |name| names::is_part_of_combined_policy(policy, name))
     }
 
-    /// Returns the names of the combined policies (several policies merged into one sidecar) that pods in
-    /// this namespace match or were injected with.
-    pub fn combined_policy_names(&self) -> &BTreeSet<String> {
-        &self.combined_policy_names
-    }
-
     /// Returns the pods that were injected with the policy, including terminating ones.
     pub fn injected_pods(&self, policy: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
         self.by_injected_policy.get(policy).into_iter().flat_map(|pods| pods.values())
@@ -129,9 +126,11 @@ impl PodsByPolicy {
 
 /// Matches pods to policies as the webhook does. Results are memoized, because pods of the same owner share
 /// their labels.
+#[derive(derive_ctor::ctor)]
 pub struct PolicyMatcher<'a> {
     namespace: &'a str,
     policies: &'a [Arc<SidecarPolicy>],
+    #[ctor(default)]
     cache: HashMap<MatchKey, Option<String>>,
 }
 
@@ -139,10 +138,6 @@ pub struct PolicyMatcher<'a> {
 type MatchKey = (MetadataMap, Option<String>);
 
 impl<'a> PolicyMatcher<'a> {
-    pub fn new(namespace: &'a str, policies: &'a [Arc<SidecarPolicy>]) -> Self {
-        Self { namespace, policies, cache: HashMap::new() }
-    }
-
     /// Returns the policy that matches the pod, or `None` if there is none or the pod is terminating.
     pub(super) fn matching_policy(&mut self, pod: &PodInfo) -> Option<String> {
         if !pod.opted_in || pod.terminating {

@@ -6,6 +6,8 @@ use std::{
     sync::Arc,
 };
 
+use itertools::Itertools;
+
 use super::{
     cache::{CacheChange, ObjectKey},
     objects::PodInfo,
@@ -23,10 +25,7 @@ impl Index {
     /// Updates the per-policy pod groups. Returns every policy that selects a changed pod or was injected
     /// into it, before or after the change.
     pub fn apply_pod_changes(&self, changes: &[CacheChange<PodInfo>]) -> BTreeSet<ObjectKey> {
-        let mut by_namespace: HashMap<&str, Vec<&CacheChange<PodInfo>>> = HashMap::new();
-        for change in changes {
-            by_namespace.entry(&change.key.namespace).or_default().push(change);
-        }
+        let by_namespace = changes.iter().into_group_map_by(|change| change.key.namespace.as_str());
         let mut affected = BTreeSet::new();
         let mut namespaces = self.pods_by_policy.lock();
         for (namespace, changes) in by_namespace {

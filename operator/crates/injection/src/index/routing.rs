@@ -6,6 +6,7 @@ use std::{
 };
 
 use crds::names;
+use itertools::Itertools;
 
 use super::{
     cache::{CacheChange, ObjectKey, WatchCache},
@@ -24,25 +25,24 @@ impl Index {
 
     /// Returns all routes in a namespace, in arbitrary order.
     pub(crate) fn routes_in(&self, namespace: &str) -> impl Iterator<Item = Arc<RouteInfo>> {
-        let kinds = [RouteKind::Http, RouteKind::Grpc];
-        kinds.into_iter().flat_map(|kind| self.routes(kind).values_in(namespace))
+        RouteKind::ALL.into_iter().flat_map(|kind| self.routes(kind).values_in(namespace))
     }
 
     /// Returns the routes in a namespace, grouped by the Services that they attach to.
     pub(crate) fn routes_by_service(&self, namespace: &str) -> HashMap<ObjectKey, Vec<Arc<RouteInfo>>> {
-        let mut groups: HashMap<ObjectKey, Vec<Arc<RouteInfo>>> = HashMap::new();
-        for route in self.routes_in(namespace) {
-            for service in route.parent_services().collect::<BTreeSet<_>>() {
-                groups.entry(service).or_default().push(Arc::clone(&route));
-            }
-        }
-        groups
+        let pairs = self.routes_in(namespace).flat_map(|route| {
+            route.parent_services().unique().map(|key| (key, Arc::clone(&route))).collect_vec()
+        });
+        pairs.into_group_map()
     }
 
     /// Returns all routes, in arbitrary order.
     pub fn all_routes(&self) -> Vec<Arc<RouteInfo>> {
-        let kinds = [RouteKind::Http, RouteKind::Grpc];
-        kinds.into_iter().flat_map(|kind| self.routes(kind).entries()).map(|(_, route)| route).collect()
+        RouteKind::ALL
+            .into_iter()
+            .flat_map(|kind| self.routes(kind).entries())
+            .map(|(_, route)| route)
+            .collect()
     }
 
     /// Requeues the policies that use a Service to which a changed route attaches.

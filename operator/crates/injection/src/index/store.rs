@@ -7,6 +7,7 @@ use crds::{
     names::{self, labels},
     units::IpNetwork,
 };
+use itertools::Itertools;
 use k8s_openapi::api::core::v1::Pod;
 use kube::core::PartialObjectMeta;
 use parking_lot::Mutex;
@@ -155,10 +156,7 @@ impl Index {
     /// Returns the sorted names of the namespace's policies that failed to parse.
     pub fn unparsable_policies(&self, namespace: &str) -> Vec<String> {
         let infos = self.policies.values_in(namespace);
-        let mut names: Vec<String> =
-            infos.iter().filter(|info| info.policy.is_err()).map(|info| info.key.name.clone()).collect();
-        names.sort();
-        names
+        infos.iter().filter(|info| info.policy.is_err()).map(|info| info.key.name.clone()).sorted().collect()
     }
 
     /// Returns `true` if any unfinished pod was injected with this policy.

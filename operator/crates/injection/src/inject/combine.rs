@@ -100,12 +100,10 @@ fn merge_mesh(
     };
     for (policy, mesh) in blocks {
         if Strictness::for_mesh(mesh) < Strictness::for_mesh(strictest_mesh) {
-            conflicts.extend(extra_plaintext_fields(mesh, &merged).into_iter().map(|field| PolicyConflict {
-                policy: policy.name_any(),
-                setting: field.to_owned(),
-                reason: format!("it would weaken the Strict mode of policy {}", strictest.name_any()),
-                remedy: "Move it to a policy that sets mesh.mode to Strict",
-            }));
+            let reason = format!("it would weaken the Strict mode of policy {}", strictest.name_any());
+            let remedy = "Move it to a policy that sets mesh.mode to Strict";
+            let conflict = |field| PolicyConflict::new(policy.name_any(), field, &reason, remedy);
+            conflicts.extend(extra_plaintext_fields(mesh, &merged).into_iter().map(conflict));
         }
     }
     spec.mesh = Some(merged);
@@ -127,12 +125,9 @@ fn free_mesh_ports(
             policy.spec.listeners().filter(|listener| !listener.is_udp() && is_reserved(listener.port));
         let store = policy.spec.kv.iter().filter(|store| is_reserved(store.port)).map(|_| "kv".to_owned());
         let settings = listeners.map(|listener| format!("listener {}", listener.name)).chain(store);
-        conflicts.extend(settings.map(|setting| PolicyConflict {
-            policy: policy.name_any(),
-            setting,
-            reason: "the mesh uses the same port".to_owned(),
-            remedy: "Give it a different port",
-        }));
+        let (reason, remedy) = ("the mesh uses the same port", "Give it a different port");
+        conflicts
+            .extend(settings.map(|setting| PolicyConflict::new(policy.name_any(), setting, reason, remedy)));
     }
 }
 
@@ -150,12 +145,12 @@ fn merge_listeners(
                 spec.copy_listener_from(&addition.spec, &listener);
                 added.push(name);
             }
-            Some((reason, remedy)) => conflicts.push(PolicyConflict {
-                policy: addition.name_any(),
-                setting: format!("listener {name}"),
+            Some((reason, remedy)) => conflicts.push(PolicyConflict::new(
+                addition.name_any(),
+                format!("listener {name}"),
                 reason,
                 remedy,
-            }),
+            )),
         }
     }
     added

@@ -14,12 +14,14 @@ pub(crate) const AWS_CREDENTIALS_SETTING: &str = "awsCredentials";
 pub(crate) const WATCH_OWN_POD_SETTING: &str = "injection.watchOwnPod";
 
 /// A setting that was skipped because it conflicts with another policy of the same sidecar.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_ctor::ctor)]
 pub struct PolicyConflict {
     /// Name of the policy that has the setting.
     pub policy: String,
     /// The setting, such as `listener web` or `mesh.open`.
+    #[ctor(into)]
     pub setting: String,
+    #[ctor(into)]
     pub reason: String,
     pub remedy: &'static str,
 }
@@ -150,13 +152,7 @@ impl SettingsMerger<'_> {
     }
 
     fn skip(&mut self, setting: &str, (reason, remedy): Obstacle) {
-        let policy = self.addition.name_any();
-        self.conflicts.push(PolicyConflict {
-            policy,
-            setting: setting.to_owned(),
-            reason: reason.to_owned(),
-            remedy,
-        });
+        self.conflicts.push(PolicyConflict::new(self.addition.name_any(), setting, reason, remedy));
     }
 }
 

@@ -97,13 +97,8 @@ pub(super) fn missing_volume_errors(
 
 /// Fails for host-network and Windows pods, which cannot have a sidecar under any policy.
 pub(super) fn check_pod_supported(pod: &PodView<'_>) -> Result<(), InjectError> {
-    if pod.spec_bool_field("hostNetwork") {
-        return Err(InjectError::HostNetwork);
-    }
-    if pod.is_windows() {
-        return Err(InjectError::Windows);
-    }
-    Ok(())
+    (!pod.spec_bool_field("hostNetwork")).ok_or(InjectError::HostNetwork)?;
+    (!pod.is_windows()).ok_or(InjectError::Windows)
 }
 
 /// Fails if a container uses one of the sidecar's ports. Returns warnings for possible conflicts.
@@ -148,7 +143,7 @@ pub(super) fn check_ports(
         }
         return Err(InjectError::ListenerPortConflict {
             policy: policy.name_any(),
-            kind: kind.as_str(),
+            kind: kind.name(),
             listener: name.to_owned(),
             container: container.to_owned(),
             port,

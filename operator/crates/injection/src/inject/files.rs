@@ -27,7 +27,7 @@ pub(super) fn shared_volume() -> Value {
 /// appears once its source exists, and the sidecar reports missing ones.
 pub(super) fn sources_volume(files: &FilesSpec) -> Option<Value> {
     let source = |((kind, object), keys): ((FileSourceKind, &str), BTreeSet<&str>)| {
-        let path = |key: &str| relative_file_source_path(kind.as_str(), object, key);
+        let path = |key: &str| relative_file_source_path(kind.name(), object, key);
         let items: Vec<Value> = keys.iter().map(|key| json!({"key": key, "path": path(key)})).collect();
         let projection = json!({"name": object, "items": items, "optional": true});
         match kind {

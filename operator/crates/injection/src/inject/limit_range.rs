@@ -29,12 +29,11 @@ pub struct LimitRange {
     has_memory_ratio: bool,
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
 struct ResourceRange {
-    #[serde(skip_serializing_if = "Option::is_none")]
     min: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     max: Option<u64>,
 }
 

@@ -116,7 +116,7 @@ impl MeshPlan {
     pub(super) fn env_vars(&self) -> Vec<Value> {
         let Some(capture) = self.record.capture else { return Vec::new() };
         let fixed = [
-            json!({"name": MESH_ENV_VAR, "value": capture.as_str()}),
+            json!({"name": MESH_ENV_VAR, "value": capture.name()}),
             field_ref_env(POD_UID_ENV_VAR, "metadata.uid"),
             field_ref_env(ACCOUNT_ENV_VAR, "spec.serviceAccountName"),
         ];

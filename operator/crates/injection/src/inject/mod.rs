@@ -90,40 +90,34 @@ const SKIP_REASON_HOST_NETWORK: &str = "it uses its node's network";
 const SKIP_REASON_WINDOWS: &str = "it runs on Windows";
 
 /// Operator startup options that affect injection.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_ctor::ctor)]
 pub struct InjectSettings {
     /// Default sidecar image, used if the policy specifies none.
+    #[ctor(into)]
     pub sidecar_image: String,
     /// Pull policy of the sidecar image, used if the policy specifies none.
+    #[ctor(default)]
     pub image_pull_policy: ImagePullPolicy,
     /// Names of the pull Secrets that every injected pod gets.
+    #[ctor(default)]
     pub image_pull_secrets: Vec<String>,
     /// The operator's namespace. It is never injected, or the operator would depend on itself to start.
+    #[ctor(into)]
     pub operator_namespace: String,
     /// Additional namespaces that are never injected. The API server does not call the webhook for them.
+    #[ctor(default)]
     pub excluded_namespaces: Vec<String>,
+    #[ctor(default)]
     pub bounds: SidecarBounds,
     /// DNS suffix of Service names, such as `cluster.local`.
+    #[ctor(expr("cluster.local".to_owned()))]
     pub cluster_domain: String,
     /// Whether the node agent is installed, so that pods get redirect rules without `NET_ADMIN`.
+    #[ctor(default)]
     pub node_agent: bool,
 }
 
 impl InjectSettings {
-    /// Creates settings with no bounds and no extra excluded namespaces.
-    pub fn new(sidecar_image: impl Into<String>, operator_namespace: impl Into<String>) -> Self {
-        Self {
-            sidecar_image: sidecar_image.into(),
-            image_pull_policy: ImagePullPolicy::default(),
-            image_pull_secrets: Vec::new(),
-            operator_namespace: operator_namespace.into(),
-            excluded_namespaces: Vec::new(),
-            bounds: SidecarBounds::default(),
-            cluster_domain: "cluster.local".to_owned(),
-            node_agent: false,
-        }
-    }
-
     /// Returns the namespaces whose pods never get a sidecar.
     pub fn never_injected_namespaces(&self) -> impl Iterator<Item = &str> {
         let excluded = self.excluded_namespaces.iter().map(String::as_str);
@@ -318,9 +312,7 @@ fn inject_opted_in_pod(
     };
     let annotations = pod.annotations()?;
     if let (Some(container), Some(recorded)) = (pod.sidecar(), pod.recorded_policy()) {
-        if !pod::mounts_config(container) {
-            return Err(InjectError::IncompleteInjection);
-        }
+        pod::mounts_config(container).ok_or(InjectError::IncompleteInjection)?;
         // The pod keeps the policy of its earlier injection, even if other policies have been created since.
         let policy = select::resolve_recorded_policy(policies, namespace, recorded).ok_or_else(|| {
             InjectError::MissingRecordedPolicy { namespace: namespace.to_owned(), name: recorded.to_owned() }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use crds::{mesh::kernel::DEFAULT_CLUSTER_NETWORKS, units::IpNetwork};
+use itertools::Itertools;
 
 /// Prefix lengths for IPv4 and IPv6 to which sampled ranges are widened, so that a new node or Service rarely
 /// outdates the pods. A network that is too wide costs only lookups.
@@ -58,11 +59,8 @@ pub(super) fn is_covered(network: &IpNetwork, others: &[IpNetwork]) -> bool {
 
 /// Sorts the networks, clears their host bits, and drops those that another one covers.
 pub(super) fn simplify(networks: impl Iterator<Item = IpNetwork>) -> Vec<IpNetwork> {
-    let mut networks: Vec<IpNetwork> =
-        networks.map(|network| IpNetwork::new(network.address(), network.prefix_len())).collect();
-    networks.sort_unstable();
-    networks.dedup_by(|later, earlier| earlier.covers(later));
-    networks
+    let networks = networks.map(|network| IpNetwork::new(network.address(), network.prefix_len()));
+    networks.sorted().dedup_by(|earlier, later| earlier.covers(later)).collect()
 }
 
 /// Returns, for each IP family, the smallest network that holds all of its `addresses`.

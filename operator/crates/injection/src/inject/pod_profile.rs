@@ -18,31 +18,29 @@ use super::{
 const MAX_NODE_SELECTOR_BYTES: usize = 2048;
 
 /// Inputs to the sidecar template that come from the pod's spec and its namespace's quotas and LimitRanges.
+#[serde_with::apply(bool => #[serde(skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
+#[derive(getset::Getters)]
 pub struct PodProfile {
     /// The pod is in the Guaranteed QoS class. To keep it there, the sidecar's requests must equal its
     /// limits.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) guaranteed: bool,
     /// The pod sets pod-level CPU resources, which the sidecar shares.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) cpu_of_pod: bool,
     /// The pod sets pod-level memory resources, which the sidecar shares.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) memory_of_pod: bool,
     /// A quota rejects containers without a CPU limit.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) needs_cpu_limit: bool,
     /// A container limits its ephemeral storage. The kubelet then caps the whole pod, including its emptyDirs,
     /// at the sum of all containers' limits.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_storage_limit: bool,
     /// Per-container resource range imposed by LimitRanges.
     #[serde(skip_serializing_if = "LimitRange::is_unbounded")]
     pub(super) limit_range: LimitRange,
     /// The pod's `nodeSelector`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[getset(get = "pub")]
     pub(super) node_selector: BTreeMap<String, String>,
 }
 
@@ -78,10 +76,6 @@ impl PodProfile {
     /// Serializes the profile for its annotation. Returns `None` if all fields have default values.
     pub(super) fn to_annotation(&self) -> Option<String> {
         if *self == Self::default() { None } else { serde_json::to_string(self).ok() }
-    }
-
-    pub fn node_selector(&self) -> &BTreeMap<String, String> {
-        &self.node_selector
     }
 }
 

@@ -18,6 +18,8 @@ use super::{
     pod_profile::PodProfile,
 };
 
+type Result<T, E = InjectError> = std::result::Result<T, E>;
+
 const DEFAULT_CPU_REQUEST: &str = "50m";
 /// Default CPU limit, used only if a limit is required. It is higher than the request to reduce throttling.
 pub const DEFAULT_CPU_LIMIT: &str = "200m";
@@ -60,7 +62,7 @@ impl SidecarResources {
         policy: &SidecarPolicy,
         profile: &PodProfile,
         bounds: &SidecarBounds,
-    ) -> Result<Self, InjectError> {
+    ) -> Result<Self> {
         let range = profile.limit_range.restrict_to(bounds);
         let Resources { requests, limits } = &policy.spec.injection.resources;
         let kv_size = policy.spec.kv.as_ref().map(|kv| &kv.max_size);
@@ -146,7 +148,7 @@ impl SidecarResources {
 
     /// Adds an emptyDir to the ephemeral storage. A limit is set only if the pod already has one,
     /// because it would otherwise cap the application's storage too.
-    fn add_volume(&mut self, size_mib: u64, profile: &PodProfile) -> Result<(), InjectError> {
+    fn add_volume(&mut self, size_mib: u64, profile: &PodProfile) -> Result<()> {
         let to_mib = |quantity: &Quantity| quantity.ceil().div_ceil(1 << 20);
         let with_volume = |mib: u128| parse_quantity(&format!("{}Mi", mib + u128::from(size_mib)));
         let request = self.storage_request.as_ref().map_or(0, to_mib);
@@ -190,7 +192,7 @@ fn resolve_cpu(
     limit: OptionalQuantity,
     profile: &PodProfile,
     range: LimitRange,
-) -> Result<(OptionalQuantity, OptionalQuantity), InjectError> {
+) -> Result<(OptionalQuantity, OptionalQuantity)> {
     let default_limit = range.clamp_cpu(parse_quantity(DEFAULT_CPU_LIMIT)?);
     let limit = match &request {
         _ if limit.is_some() || !(profile.guaranteed || profile.needs_cpu_limit) => limit,
@@ -215,7 +217,7 @@ fn resolve_memory(
     policy: &SidecarPolicySpec,
     range: LimitRange,
     max: Option<&Quantity>,
-) -> Result<(OptionalQuantity, OptionalQuantity), InjectError> {
+) -> Result<(OptionalQuantity, OptionalQuantity)> {
     let request = match request {
         Some(request) => request,
         None => quantity_at_most(range.clamp_memory(parse_quantity(DEFAULT_MEMORY_REQUEST)?), limit.as_ref()),
@@ -254,7 +256,7 @@ struct ConfiguredQuantity {
 fn check_request_within_limit(
     request: Option<&ConfiguredQuantity>,
     limit: Option<&ConfiguredQuantity>,
-) -> Result<(), InjectError> {
+) -> Result<()> {
     match (request, limit) {
         (Some(request), Some(limit)) if request.quantity.thousandths() > limit.quantity.thousandths() => {
             let problem = format!("{request} exceeds {limit}: lower the request or raise the limit");
@@ -264,11 +266,7 @@ fn check_request_within_limit(
     }
 }
 
-fn check_quantity_at_least(
-    configured: &ConfiguredQuantity,
-    min: &str,
-    purpose: &str,
-) -> Result<(), InjectError> {
+fn check_quantity_at_least(configured: &ConfiguredQuantity, min: &str, purpose: &str) -> Result<()> {
     if configured.quantity.thousandths() < parse_quantity(min)?.thousandths() {
         let problem = format!("{configured} is too low for {purpose}: use at least {min}");
         return Err(InjectError::InvalidResources { problem });
@@ -290,7 +288,7 @@ fn mebibytes(size: &ByteSize) -> u64 {
     size.bytes().div_ceil(1 << 20)
 }
 
-fn parse_quantity(text: &str) -> Result<Quantity, InjectError> {
+fn parse_quantity(text: &str) -> Result<Quantity> {
     text.parse().map_err(|_| InjectError::JsonEncoding)
 }
 

@@ -8,6 +8,7 @@ use crds::{
     names::{self, annotations},
     policy::{Injection, InjectionMode, SidecarPolicy, SidecarPolicySpec},
 };
+use itertools::Itertools;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kube::ResourceExt;
 
@@ -42,8 +43,7 @@ pub fn choose_policy(
         return match find_readable_policy(policies, namespace, name) {
             Some(policy) => merge_combining_policies(policy, policies, namespace, labels),
             None => {
-                let mut existing: Vec<String> = readable().map(|policy| policy.name_any()).collect();
-                existing.sort();
+                let existing = readable().map(|policy| policy.name_any()).sorted().collect();
                 Err(InjectError::MissingPolicy {
                     namespace: namespace.to_owned(),
                     name: name.clone(),
@@ -55,8 +55,8 @@ pub fn choose_policy(
     let selecting = policies.iter().filter(|policy| {
         selector_matches(&policy.spec.pod_selector, labels) && is_visible(policy, namespace)
     });
-    let mut ranked: Vec<&Arc<SidecarPolicy>> = selecting.collect();
-    ranked.sort_by_cached_key(|policy| (policy.spec.combine, precedence_key(policy)));
+    let ranked =
+        selecting.sorted_by_cached_key(|policy| (policy.spec.combine, precedence_key(policy))).collect_vec();
     if let Some(main) = choose_main_policy(&ranked) {
         return merge_combining_policies(main, policies, namespace, labels);
     }
@@ -206,14 +206,13 @@ fn matching_combining_policies(
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> Vec<Arc<SidecarPolicy>> {
-    let mut additions: Vec<Arc<SidecarPolicy>> = policies
+    policies
         .iter()
         .filter(|policy| is_addition(policy, namespace, labels))
         .filter(|policy| !is_unreadable(policy) && policy.metadata.name.as_deref() != Some(main))
         .cloned()
-        .collect();
-    additions.sort_by_cached_key(|policy| precedence_key(policy));
-    additions
+        .sorted_by_cached_key(|policy| precedence_key(policy))
+        .collect()
 }
 
 /// Removes and returns the policies beyond the limit. Those with a mesh stay, or adding a policy could take a

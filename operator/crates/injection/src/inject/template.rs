@@ -78,6 +78,7 @@ pub(super) struct SidecarTemplate {
 }
 
 /// What else the policy does to a pod. These fields are hashed, so their names and order must not change.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct PodEffects {
     /// All hostnames that the policy routes through the sidecar, including any that a given pod skips.
@@ -85,16 +86,12 @@ struct PodEffects {
     names: Vec<String>,
     /// The explicit `awsCredentials.region`, which is part of the template hash. An inferred region is left
     /// out, so that an operator upgrade does not mark pods as outdated.
-    #[serde(skip_serializing_if = "Option::is_none")]
     aws_region: Option<String>,
     /// The region of the policy's `s3`, which gives variables to user containers.
-    #[serde(skip_serializing_if = "Option::is_none")]
     s3_region: Option<String>,
     /// Its `anySessionActsAsPod` and `injectRegionAndKeys`, if either is set.
-    #[serde(skip_serializing_if = "Option::is_none")]
     s3_switches: Option<[bool; 2]>,
     /// The capture that the policy's mesh requests, even if a given pod cannot have it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     mesh: Option<MeshCapture>,
 }
 
@@ -320,18 +317,16 @@ impl SidecarTemplate {
     }
 
     pub(super) fn hash(&self) -> Result<String, InjectError> {
+        #[serde_with::skip_serializing_none]
         #[derive(Serialize)]
         struct HashInput<'a> {
             container: &'a Value,
             native: bool,
             volumes: Vec<&'a Value>,
-            #[serde(skip_serializing_if = "Option::is_none")]
             files_at: Option<&'a String>,
             #[serde(flatten)]
             effects: &'a PodEffects,
-            #[serde(skip_serializing_if = "Option::is_none")]
             kv_group: Option<&'a String>,
-            #[serde(skip_serializing_if = "Option::is_none")]
             named_group: Option<&'a String>,
         }
         let native = self.placement == SidecarPlacement::Native;

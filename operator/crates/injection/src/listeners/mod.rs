@@ -8,34 +8,25 @@ mod tls;
 mod unprotected_ports;
 
 use crds::{
-    config::{
-        AwsCredentials, CapturedName, HttpListener, KvBucket, L4Site, Site, TcpListener, TcpRoute,
-        UdpListener,
-    },
-    policy::{
-        AwsCredentialsSpec, HttpListenerSpec, KvBucketSpec, L4SiteSpec, SiteSpec, TcpListenerSpec,
-        TcpRouteSpec, UdpListenerSpec,
-    },
+    config::{CapturedName, HttpListener, L4Site, Site, TcpListener, TcpRoute, UdpListener},
+    policy::{HttpListenerSpec, L4SiteSpec, SiteSpec, TcpListenerSpec, TcpRouteSpec, UdpListenerSpec},
 };
 pub(crate) use requests::cache_name;
 pub(crate) use secrets::{SecretKeys, SecretRefs};
 pub use unprotected_ports::describe_unprotected_ports;
 
 /// Converts the listeners of one policy.
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub(crate) struct ListenerConverter<'a> {
     /// Namespace of the policy.
     namespace: &'a str,
     policy_name: &'a str,
     /// Secrets referenced by the listeners converted so far.
+    #[ctor(default)]
     secrets: SecretRefs<'a>,
 }
 
 impl<'a> ListenerConverter<'a> {
-    pub(crate) fn new(namespace: &'a str, policy_name: &'a str) -> Self {
-        Self { namespace, policy_name, secrets: SecretRefs::default() }
-    }
-
     pub(crate) fn convert_http(&mut self, listener: &'a HttpListenerSpec) -> HttpListener {
         let sites = listener.sites.iter().map(|site| self.convert_site(site)).collect();
         let secrets = &mut self.secrets;
@@ -71,15 +62,6 @@ impl<'a> ListenerConverter<'a> {
             settings: site.settings.clone(),
             aws_sigv4: site.aws_sigv4.as_ref().map(|sigv4| requests::convert_sigv4(sigv4, &mut self.secrets)),
         }
-    }
-
-    /// Converts the settings for the AWS credentials served to the pod's containers.
-    pub(crate) fn convert_aws_credentials(&mut self, spec: &'a AwsCredentialsSpec) -> AwsCredentials {
-        requests::convert_aws_credentials(spec, &mut self.secrets)
-    }
-
-    pub(crate) fn convert_kv_bucket(&mut self, spec: &'a KvBucketSpec) -> KvBucket {
-        requests::convert_kv_bucket(spec, &mut self.secrets)
     }
 
     pub(crate) fn convert_tcp(&mut self, listener: &'a TcpListenerSpec) -> TcpListener {

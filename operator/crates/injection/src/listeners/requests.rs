@@ -132,28 +132,28 @@ fn convert_aws_keys<'a>(secret: Option<&'a SecretReference>, secrets: &mut Secre
     AwsKeyFiles { access_key_file: file(ACCESS_KEY_FIELD), secret_key_file: file(SECRET_KEY_FIELD) }
 }
 
-pub(super) fn convert_kv_bucket<'a>(spec: &'a KvBucketSpec, secrets: &mut SecretRefs<'a>) -> KvBucket {
-    let secret = &spec.credentials_secret.name;
-    KvBucket {
-        settings: spec.settings.clone(),
-        seal_key_file: secrets.require_file(secret, ENCRYPTION_KEY_FIELD),
-        access_key_file: Some(secrets.optional_file(secret, ACCESS_KEY_FIELD)),
-        secret_key_file: Some(secrets.optional_file(secret, SECRET_KEY_FIELD)),
-        ca_file: spec.ca_secret.as_ref().map(|secret| secrets.require_ca_file(secret)),
+impl<'a> super::ListenerConverter<'a> {
+    pub(crate) fn convert_kv_bucket(&mut self, spec: &'a KvBucketSpec) -> KvBucket {
+        let secret = &spec.credentials_secret.name;
+        KvBucket {
+            settings: spec.settings.clone(),
+            seal_key_file: self.secrets.require_file(secret, ENCRYPTION_KEY_FIELD),
+            access_key_file: Some(self.secrets.optional_file(secret, ACCESS_KEY_FIELD)),
+            secret_key_file: Some(self.secrets.optional_file(secret, SECRET_KEY_FIELD)),
+            ca_file: spec.ca_secret.as_ref().map(|secret| self.secrets.require_ca_file(secret)),
+        }
     }
-}
 
-pub(super) fn convert_aws_credentials<'a>(
-    spec: &'a AwsCredentialsSpec,
-    secrets: &mut SecretRefs<'a>,
-) -> AwsCredentials {
-    AwsCredentials {
-        settings: spec.settings.clone(),
-        token_file: format!("{}/{}", volumes::TOKEN_PATH, aws::TOKEN_FILE),
-        authorization_file: format!("{}/{}", volumes::CREDENTIALS_PATH, aws::AUTHORIZATION_FILE),
-        // In every release, the sidecar's default mode for this volume lets all containers read the file.
-        authorization_mode: None,
-        ca_file: spec.ca_secret.as_ref().map(|secret| secrets.require_ca_file(secret)),
+    /// Converts the settings for the AWS credentials served to the pod's containers.
+    pub(crate) fn convert_aws_credentials(&mut self, spec: &'a AwsCredentialsSpec) -> AwsCredentials {
+        AwsCredentials {
+            settings: spec.settings.clone(),
+            token_file: format!("{}/{}", volumes::TOKEN_PATH, aws::TOKEN_FILE),
+            authorization_file: format!("{}/{}", volumes::CREDENTIALS_PATH, aws::AUTHORIZATION_FILE),
+            // In every release, the sidecar's default mode for this volume lets all containers read the file.
+            authorization_mode: None,
+            ca_file: spec.ca_secret.as_ref().map(|secret| self.secrets.require_ca_file(secret)),
+        }
     }
 }
 

@@ -17,8 +17,10 @@ use super::ListenerConverter;
 pub(crate) type SecretKeys<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// The Secret keys that a policy references, sorted and deduplicated.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, getset::Getters)]
 pub(crate) struct SecretRefs<'a> {
+    /// The keys that must exist for the pod to start.
+    #[getset(get = "pub(crate)")]
     required: SecretKeys<'a>,
     optional: SecretKeys<'a>,
 }
@@ -41,11 +43,6 @@ impl<'a> SecretRefs<'a> {
             .flat_map(|kv| &kv.snapshot_bucket)
             .for_each(|bucket| drop(converter.convert_kv_bucket(bucket)));
         converter.secrets
-    }
-
-    /// Returns the keys that must exist for the pod to start.
-    pub(crate) fn required(&self) -> &SecretKeys<'a> {
-        &self.required
     }
 
     /// Returns the Secret keys that may be missing. A key that is also required elsewhere is left out,

@@ -9,6 +9,7 @@ use crds::{
     policy::{BackendReference, ListenerTlsSpec, SidecarPolicySpec},
     units::{Address, AddressPattern},
 };
+use itertools::Itertools;
 
 /// Describes each listener whose client authentication can be bypassed by connecting to the application
 /// directly.
@@ -21,8 +22,8 @@ pub fn describe_unprotected_ports(spec: &SidecarPolicySpec) -> Vec<String> {
         Some((listener.view(0), mutual_tls_label(listener.tls.as_ref().map(|tls| &tls.settings))?))
     });
     let describe = |(listener, protection): (ListenerView<'_, BackendReference>, &str)| {
-        let ports: Vec<String> = application_ports(&listener, spec).iter().map(u16::to_string).collect();
-        let ports = Some(ports.join(", ")).filter(|ports| !ports.is_empty())?;
+        let ports =
+            Some(application_ports(&listener, spec).iter().join(", ")).filter(|ports| !ports.is_empty())?;
         Some(format!(
             "the application's own port {ports} bypasses the {protection} of listener {} unless the application listens on 127.0.0.1 only: \
              bind it there, or close the port with a NetworkPolicy",

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 /// The kind of a finding. The most severe comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Effect {
     /// The operator cannot apply the policy as written.
     Invalid,
@@ -32,20 +32,18 @@ pub enum Effect {
     DataKept,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, derive_ctor::ctor)]
 pub struct Finding {
     pub effect: Effect,
+    #[ctor(into)]
     pub message: String,
     /// `None` if there is nothing to fix, or the message already says how.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[ctor(default)]
     pub fix: Option<String>,
 }
 
 impl Finding {
-    pub fn new(effect: Effect, message: impl Into<String>) -> Self {
-        Self { effect, message: message.into(), fix: None }
-    }
-
     pub fn with_fix(self, fix: impl Into<String>) -> Self {
         Self { fix: Some(fix.into()), ..self }
     }

@@ -7,6 +7,7 @@ use crds::{
     names::{annotations, is_part_of_combined_policy},
     policy::SidecarPolicy,
 };
+use itertools::Itertools;
 use kube::ResourceExt;
 
 use super::{
@@ -52,7 +53,7 @@ pub fn predict(change: &PolicyChange, workloads: &[Workload], environment: &Envi
         if !is_used(policy) {
             findings.extend(check_without_workloads(policy, change, environment));
         }
-        without_duplicates(findings)
+        findings.into_iter().unique().collect()
     };
     let check_workload = |case: &Case<'_>| {
         let mut findings = case.check_last_copy(&cases);
@@ -65,7 +66,7 @@ pub fn predict(change: &PolicyChange, workloads: &[Workload], environment: &Envi
             findings.extend(case.check_missing_opt_in(change, is_used));
         }
         findings.extend(case.running.iter().flat_map(|pod| case.check_running_pod(pod)));
-        without_duplicates(findings)
+        findings.into_iter().unique().collect()
     };
     Forecast {
         policies: change.proposed.iter().map(check_proposed).collect(),
@@ -104,16 +105,6 @@ fn check_without_workloads(
 fn is_saved(store: &KvStore, new: &SidecarConfig) -> bool {
     let keeps_bucket = new.kv.as_ref().is_some_and(|new| new.snapshot_bucket.is_some());
     store.settings.snapshot.is_some() || store.snapshot_bucket.is_some() && keeps_bucket
-}
-
-fn without_duplicates(findings: Vec<Finding>) -> Vec<Finding> {
-    let mut distinct = Vec::new();
-    for finding in findings {
-        if !distinct.contains(&finding) {
-            distinct.push(finding);
-        }
-    }
-    distinct
 }
 
 /// One workload, before and after the change.

@@ -5,23 +5,31 @@ use std::collections::BTreeMap;
 use crds::{config::SidecarConfig, names::annotations};
 use serde_json::Value;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_ctor::ctor)]
 pub struct Workload {
+    #[ctor(into)]
     pub namespace: String,
+    #[ctor(into)]
     pub kind: String,
+    #[ctor(into)]
     pub name: String,
     pub source: WorkloadSource,
     /// The pod or pod template from which new pods are created.
     pub template: Value,
     /// The names of a StatefulSet's volume claim templates.
+    #[ctor(default)]
     pub claim_templates: Vec<String>,
     /// `None` if nothing sets the number of pods, which then defaults to one.
+    #[ctor(default)]
     pub replicas: Option<u64>,
     /// The number of old pods that an update stops before it starts a new one.
+    #[ctor(default)]
     pub pods_stopped_first: u64,
     /// The distinct sidecars of the existing pods.
+    #[ctor(default)]
     pub running: Vec<RunningPod>,
     /// The template before the change. It stands in for the running pods if they cannot be read.
+    #[ctor(default)]
     pub previous_template: Option<Value>,
 }
 
@@ -51,21 +59,6 @@ pub struct RunningPod {
 }
 
 impl Workload {
-    pub fn new(namespace: &str, kind: &str, name: &str, source: WorkloadSource, template: Value) -> Self {
-        Self {
-            namespace: namespace.to_owned(),
-            kind: kind.to_owned(),
-            name: name.to_owned(),
-            source,
-            template,
-            claim_templates: Vec::new(),
-            replicas: None,
-            pods_stopped_first: 0,
-            running: Vec::new(),
-            previous_template: None,
-        }
-    }
-
     pub fn labels(&self) -> BTreeMap<String, String> {
         metadata_map(&self.template, "labels")
     }

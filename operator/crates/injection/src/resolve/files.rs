@@ -48,7 +48,7 @@ fn resolve_template(template: &FileTemplate<ConfigMapOrSecretSource>) -> FileTem
 /// Returns the path at which the kubelet mounts a ConfigMap or Secret key.
 fn mount_path(object: &ConfigMapOrSecretSource) -> Option<String> {
     let (kind, source) = object.reference()?;
-    let path = relative_file_source_path(kind.as_str(), &source.name, &source.key);
+    let path = relative_file_source_path(kind.name(), &source.name, &source.key);
     Some(format!("{}/{path}", volumes::FILE_SOURCES_PATH))
 }
 

@@ -18,7 +18,7 @@ pub fn resolve_looked_up_service(
     domain: &str,
 ) -> MeshService {
     let spec = SidecarPolicySpec::default();
-    let mut routes = RouteResolutionState::new();
+    let mut routes = RouteResolutionState::default();
     let resolve_port = |port: &ServicePortInfo| {
         // The owner's routes apply without an export, so their backends resolve with the owner's permissions.
         let uses_own_permissions =

@@ -54,7 +54,7 @@ impl PolicyResolver<'_> {
         let members = select_services(&mesh.spec, self.namespace, self.index);
         // A listener reports the status of its Service's routes. The directory still needs those routes, for
         // the pods that are older than the listener.
-        let mut unreported_routes = RouteResolutionState::new();
+        let mut unreported_routes = RouteResolutionState::default();
         let to_entry = |MeshMember { namespace, name, service }| {
             let key = ObjectKey::new(namespace, name);
             let tcp_ports = service.ports.iter().filter(|port| port.transport == Some(Transport::Tcp));

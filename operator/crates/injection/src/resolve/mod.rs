@@ -62,7 +62,7 @@ pub struct ResolvedPolicy {
 }
 
 /// A reference that does not resolve.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_ctor::ctor)]
 pub struct ResolveError {
     /// The reason for the `ResolvedRefs` condition.
     pub reason: &'static str,
@@ -76,7 +76,7 @@ pub struct ResolveError {
 pub fn resolve(key: &ObjectKey, policy: &SidecarPolicy, index: &Index, domain: &str) -> ResolvedPolicy {
     let spec = policy.spec.with_default_backends();
     let mut resolver = PolicyResolver::new(&key.namespace, &key.name, &policy.spec, index, domain);
-    let mut routes = RouteResolutionState::new();
+    let mut routes = RouteResolutionState::default();
     let mut http: Vec<_> =
         spec.http.iter().filter_map(|listener| resolver.resolve_http(listener, &mut routes)).collect();
     resolver.name_caches(policy, &mut http);
@@ -358,6 +358,8 @@ impl<'a> PolicyResolver<'a> {
         listener_port: u16,
         transport: Transport,
     ) -> Option<(config::CapturedName, u16)> {
+        let captured_twice =
+            |message| ResolveError::new("CapturedTwice", format!("listener {listener}"), message);
         let resolved = match names.captured_name(listener_port)? {
             CapturedName::Service(service) => {
                 self.resolve_service_port(service, transport).or_else(|problem| {
@@ -368,29 +370,22 @@ impl<'a> PolicyResolver<'a> {
             CapturedName::Hostname(name, _)
                 if is_captured_service_alias(name, self.spec, self.namespace, self.domain) =>
             {
-                Err(ResolveError {
-                    reason: "CapturedTwice",
-                    unresolved_object: format!("listener {listener}"),
-                    message: format!(
-                        "listener {listener} is omitted, because {name} is the name of a Service that \
-                         another listener captures: use service instead of hostnames"
-                    ),
-                })
+                let message = format!(
+                    "listener {listener} is omitted, because {name} is the name of a Service that \
+                     another listener captures: use service instead of hostnames"
+                );
+                Err(captured_twice(message))
             }
             CapturedName::Hostname(name, port) => Ok((name.to_owned(), port, Vec::new())),
         };
         let (hostname, port, target_ports) = resolved.map_err(|problem| self.record_problem(problem)).ok()?;
         let key = CapturedEndpoint { hostname, port, transport };
         if self.captured_endpoints.contains(&key) {
-            self.record_problem(ResolveError {
-                reason: "CapturedTwice",
-                unresolved_object: format!("listener {listener}"),
-                message: format!(
-                    "listener {listener} is omitted, because another listener already captures {} on \
-                     port {}: remove one of them",
-                    key.hostname, key.port
-                ),
-            });
+            self.record_problem(captured_twice(format!(
+                "listener {listener} is omitted, because another listener already captures {} on \
+                 port {}: remove one of them",
+                key.hostname, key.port
+            )));
             return None;
         }
         self.captured_endpoints.push(key.clone());
@@ -497,11 +492,9 @@ impl<'a> PolicyResolver<'a> {
             match listener.check_backend_addresses(pattern) {
                 None => usable.push(pattern.clone()),
                 Some(ValueError { message, remedy }) => {
-                    sources.push(self.record_problem_and_make_placeholder(ResolveError {
-                        reason: "AddressUnusable",
-                        unresolved_object: format!("address {pattern}"),
-                        message: format!("listener {}: {message}: {remedy}", listener.name),
-                    }))
+                    let message = format!("listener {}: {message}: {remedy}", listener.name);
+                    let problem = ResolveError::new("AddressUnusable", format!("address {pattern}"), message);
+                    sources.push(self.record_problem_and_make_placeholder(problem))
                 }
             }
         }
@@ -564,26 +557,19 @@ impl<'a> PolicyResolver<'a> {
         if self.index.allows_access_to(key, consumer) {
             return Ok(());
         }
-        match self.index.namespaces.get(&ObjectKey::new("", owner)) {
-            Some(_) => Err(ResolveError {
-                reason: "RefNotPermitted",
-                unresolved_object: format!("Service {key}"),
-                message: format!(
-                    "Namespace {owner} does not export its Services to namespace {consumer}: its owner \
-                     must add {consumer} to the annotation {} of Namespace {owner} (a comma-separated \
-                     list, or *)",
-                    annotations::EXPORT_TO
-                ),
-            }),
-            None => Err(ResolveError {
-                reason: "NamespaceNotFound",
-                unresolved_object: format!("Service {key}"),
-                message: format!(
-                    "Namespace {owner} does not exist: create it with the annotation {}={consumer}, or correct its name in the policy",
-                    annotations::EXPORT_TO
-                ),
-            }),
+        let export_to = annotations::EXPORT_TO;
+        if self.index.namespaces.get(&ObjectKey::new("", owner)).is_none() {
+            let message = format!(
+                "Namespace {owner} does not exist: create it with the annotation {export_to}={consumer}, or \
+                 correct its name in the policy"
+            );
+            return Err(ResolveError::new("NamespaceNotFound", format!("Service {key}"), message));
         }
+        let message = format!(
+            "Namespace {owner} does not export its Services to namespace {consumer}: its owner must add \
+             {consumer} to the annotation {export_to} of Namespace {owner} (a comma-separated list, or *)"
+        );
+        Err(ResolveError::new("RefNotPermitted", format!("Service {key}"), message))
     }
 
     /// Returns a backend that uses DNS to discover the pods behind one port of a headless Service.
@@ -598,7 +584,7 @@ impl<'a> PolicyResolver<'a> {
         }
         let host = format!("{}.", service_fqdn(&key.name, &key.namespace, self.domain));
         if port.target_port.is_none() && !port.name.is_empty() {
-            let protocol = port.transport?.as_str().to_ascii_lowercase();
+            let protocol = port.transport?.name().to_ascii_lowercase();
             let host = format!("_{}._{protocol}.{host}", port.name).parse().ok()?;
             return Some(DnsBackend { record: DnsRecordType::Srv, ..DnsBackend::new(host, 0) });
         }
@@ -728,11 +714,8 @@ fn overrides_session_affinity(balance: L4BalanceAlgorithm) -> bool {
 }
 
 fn service_not_found(key: &ObjectKey) -> ResolveError {
-    ResolveError {
-        reason: "ServiceNotFound",
-        unresolved_object: format!("Service {key}"),
-        message: format!("Service {key} does not exist: create it, or correct its name in the policy"),
-    }
+    let message = format!("Service {key} does not exist: create it, or correct its name in the policy");
+    ResolveError::new("ServiceNotFound", format!("Service {key}"), message)
 }
 
 fn find_service_port<'a>(
@@ -753,7 +736,7 @@ fn find_service_port<'a>(
     ports().find(is_requested).or_else(|| ports().find(is_target)).ok_or_else(|| {
         let ports: Vec<String> = ports().map(describe_port).collect();
         let existing = if ports.is_empty() { "none".to_owned() } else { ports.join(", ") };
-        let transport = transport.as_str();
+        let transport = transport.name();
         let message = match is_omitted {
             true => format!(
                 "Service {key} does not have exactly one {transport} port; it has {existing}: set port in the policy"
@@ -783,10 +766,9 @@ fn resolve_external_name(
         Some(number) => number,
         None => find_service_port(key, service, requested, transport)?.number,
     };
-    let host = format!("{}.", host.trim_end_matches('.')).parse().map_err(|error| ResolveError {
-        reason: "ExternalNameInvalid",
-        unresolved_object: format!("Service {key}"),
-        message: format!("externalName of Service {key}: {error}"),
+    let host = format!("{}.", host.trim_end_matches('.')).parse().map_err(|error| {
+        let message = format!("externalName of Service {key}: {error}");
+        ResolveError::new("ExternalNameInvalid", format!("Service {key}"), message)
     })?;
     Ok(BackendSource::Dns(DnsBackend::new(host, port)))
 }

@@ -90,7 +90,9 @@ impl Environment {
         };
         let files = config_maps.get(&(namespace.to_owned(), name.to_owned()));
         self.missing_config_maps.extend(files.is_none().then(|| name.to_owned()));
-        for (key, content) in files.into_iter().flatten() {
+        let keys: Vec<&str> = items(&volume["configMap"]["items"]).map(|item| text(&item["key"])).collect();
+        let is_mounted = |(key, _): &(&String, _)| keys.is_empty() || keys.contains(&key.as_str());
+        for (key, content) in files.into_iter().flatten().filter(is_mounted) {
             let source = format!("{key} in ConfigMap {name}");
             if content.len() > MAX_VALUE_BYTES {
                 self.oversized_files.insert(source);

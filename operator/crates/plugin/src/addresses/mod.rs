@@ -102,6 +102,10 @@ impl Addresses {
         let mut addresses = Self::default();
         for settings in &environment.groups {
             let fields: Vec<Field<'_>> = settings.iter().flat_map(split_into_fields).collect();
+            // Netcat mostly waits for a port, which an HTTP listener would always open.
+            let netcat = regex!(r"\bnc(\.\w+)?( +-\w+( +\d+)?)* +[a-z][\w.-]* +\d");
+            let with_netcat = settings.iter().filter(|setting| netcat.is_match(&setting.value));
+            addresses.unparsed.extend(with_netcat.map(|setting| setting.source.clone()));
             let mut remote_fields = Vec::new();
             for field in fields.iter().filter(|field| !field.lists_uncalled_hosts()) {
                 let count = addresses.remote.len();
@@ -160,10 +164,7 @@ impl Addresses {
                     && [&field.key, host]
                         .iter()
                         .any(|text| regex!(r"(^|[^a-z])(s3a?|minio|rgw)([^a-z]|$)").is_match(text)),
-                tls_source: fields
-                    .iter()
-                    .find(|other| other.enables_tls())
-                    .map(|other| other.source.to_owned()),
+                tls_source: field.find_tls_switch(fields).map(|other| other.source.to_owned()),
             });
         }
     }
@@ -195,6 +196,19 @@ impl Field<'_> {
 
     fn lists_uncalled_hosts(&self) -> bool {
         regex!(r"non?[_.-]?proxy|allowed|origins|advertise").is_match(&self.key)
+    }
+
+    /// Returns a field that may turn TLS on. An address's own, such as `S3_SECURE` for `S3_HOST`, overrides the others.
+    fn find_tls_switch<'a>(&self, fields: &'a [Self]) -> Option<&'a Self> {
+        let stem = self.address_stem().filter(|stem| !stem.is_empty());
+        let is_own = |other: &&Self| {
+            let ending = stem.and_then(|stem| other.key.strip_prefix(stem));
+            ending.is_some_and(|ending| regex!(r"^[_.-]?(use[_-]?)?(secure|ssl|tls)$").is_match(ending))
+        };
+        match fields.iter().find(is_own) {
+            Some(own) => (!OFF_VALUES.contains(&own.value.as_str())).then_some(own),
+            None => fields.iter().find(|other| other.enables_tls()),
+        }
     }
 
     fn enables_tls(&self) -> bool {
@@ -230,6 +244,9 @@ fn normalize_urls(text: &str) -> String {
         (regex!(r"[^\s=]*@tcp\(([^)]*)\)"), "mysql://$1"),
         (regex!(r"jdbc:oracle:\S*@(//)?"), "oracle://"),
         (regex!(r"server=(?:tcp:)?([\w.-]+),(\d+)"), "server=$1:$2"),
+        // A server in an upstream of nginx, and the flag of psql, mysql and redis-cli.
+        (regex!(r"\bserver[ \t]+([\w.-]+)( +\w+(=\w+)?)*;"), "server=$1:80;"),
+        (regex!(r"\s-h +([a-z][\w.-]*)(\s|$)"), " --host=$1 "),
         // These schemes name gRPC's resolver, not a protocol.
         (regex!(r"\b(dns|passthrough):///"), ""),
         (regex!(r"\bdns(srv|srvnoa)?\+(_[\w-]+\._tcp\.)?"), "dns+srv://"),

@@ -105,7 +105,7 @@ pub async fn cache(
     }
 }
 
-/// Reads the objects in one pod, whose sidecar passes each read to the member that owns it.
+/// Reads the objects in one pod, whose sidecar passes each read to the member that owns it in each zone.
 async fn warm(
     connection: &Connection,
     group: &Group,

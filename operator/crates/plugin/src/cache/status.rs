@@ -1,11 +1,14 @@
 //! `kubectl sidecar cache status`: one row for each member, from its metrics.
 
-use std::io::{self, Write};
+use std::{
+    cell::RefCell,
+    io::{self, Write},
+};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use futures::{StreamExt, stream};
 use serde::Serialize;
-use top_view::{MetricsSource, for_each_sample};
+use top_view::{MetricsSource, OriginTraffic, for_each_sample};
 
 use super::group::{Group, Member};
 use crate::{
@@ -22,6 +25,8 @@ struct GroupStatus<'a> {
     members: Vec<MemberStatus<'a>>,
     /// The sum over the members without an error.
     total: Usage,
+    /// Covers what the members have requested and served, and not their readers' own prefetches.
+    origin: OriginTraffic,
 }
 
 #[derive(Serialize)]
@@ -48,8 +53,9 @@ pub(super) async fn print(
     output: OutputArgs,
     out: impl Write,
 ) -> Result<()> {
+    let origin = &RefCell::new(OriginTraffic::default());
     let queries = stream::iter(&group.members).map(async |member| {
-        let result = query(connection, member, &group.listener).await;
+        let result = query(connection, member, &group.listener, origin).await;
         MemberStatus {
             pod: &member.pod,
             error: result.as_ref().err().map(ToString::to_string),
@@ -59,7 +65,7 @@ pub(super) async fn print(
     let members: Vec<_> = queries.buffered(MAX_CONCURRENT_QUERIES).collect().await;
     let total = members.iter().filter_map(|member| member.usage).fold(Usage::default(), Usage::plus);
     let is_complete = members.iter().all(|member| member.error.is_none());
-    output.print(&GroupStatus { members, total }, out)?;
+    output.print(&GroupStatus { members, total, origin: origin.take() }, out)?;
     ensure!(
         is_complete,
         "the total omits the members with errors; run `kubectl sidecar explain POD` for those"
@@ -67,17 +73,22 @@ pub(super) async fn print(
     Ok(())
 }
 
-async fn query(connection: &Connection, member: &Member, listener: &str) -> Result<Usage> {
+async fn query(
+    connection: &Connection,
+    member: &Member,
+    listener: &str,
+    origin: &RefCell<OriginTraffic>,
+) -> Result<Usage> {
     if let Some(reason) = &member.down_reason {
         bail!("{reason}");
     }
     let metrics = PodProxy::new(&connection.client, &connection.namespace, &member.pod).scrape().await;
-    let usage = Usage::parse(&metrics.map_err(|error| anyhow!(error))?, listener)?;
+    let usage = Usage::parse(&metrics.map_err(|error| anyhow!(error))?, listener, &mut origin.borrow_mut())?;
     Ok(Usage { capacity_bytes: member.capacity_bytes, ..usage })
 }
 
 impl Usage {
-    fn parse(metrics: &str, listener: &str) -> Result<Self> {
+    fn parse(metrics: &str, listener: &str, origin: &mut OriginTraffic) -> Result<Self> {
         let directory = format!("/{listener}");
         let is_disk = |store: &str| store.starts_with('/') && store.ends_with(&directory);
         let mut usage = Self::default();
@@ -86,6 +97,7 @@ impl Usage {
             if sample.label("listener") != Some(listener) && !sample.label("store").is_some_and(is_disk) {
                 return;
             }
+            origin.record(&sample);
             let counter = match (sample.name, sample.label("result")) {
                 ("sidecar_cache_stored_objects", _) => &mut usage.objects,
                 ("sidecar_cache_stored_bytes", _) => &mut usage.stored_bytes,
@@ -133,7 +145,8 @@ impl Printable for GroupStatus<'_> {
             ]
         });
         let titles = &["MEMBER", "OBJECTS", "USED", "CAPACITY", "HITS", "MISSES", "SERVED", "ERRORS"];
-        Table { titles, optional: &[], max_width: None }.write(out, rows)
+        Table { titles, optional: &[], max_width: None }.write(out, rows)?;
+        writeln!(out, "\n{}.", self.origin.describe().join(". "))
     }
 }
 
@@ -163,14 +176,21 @@ sidecar_http_cache_requests_total{listener="full",result="Miss"} 8
 
     #[test]
     fn usage_omits_other_listeners_and_bucket() {
-        let usage = Usage::parse(METRICS, "s3").unwrap();
+        let mut origin = OriginTraffic::default();
+        let usage = Usage::parse(METRICS, "s3", &mut origin).unwrap();
+        assert_eq!(origin.saved.requests, 2);
         assert_eq!((usage.stored_bytes, usage.hits, usage.misses), (5, 3, 0));
     }
 
     #[test]
     fn failing_or_missing_disk_is_error() {
         for listener in ["full", "missing"] {
-            assert!(Usage::parse(METRICS, listener).unwrap_err().to_string().contains("its disk"));
+            assert!(
+                Usage::parse(METRICS, listener, &mut OriginTraffic::default())
+                    .unwrap_err()
+                    .to_string()
+                    .contains("its disk")
+            );
         }
     }
 }

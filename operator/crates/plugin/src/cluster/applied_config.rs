@@ -7,7 +7,7 @@ use crds::{
     settings::MeshAccess,
 };
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Api, Client, core::DeserializeGuard};
+use kube::{Api, Client, Result, core::DeserializeGuard};
 use operator_injection::{
     index::{parse_config, stored_config},
     sidecar_report::DesiredConfig,
@@ -38,7 +38,7 @@ pub(crate) async fn fetch_applied_config(
     client: &Client,
     namespace: &str,
     policy: &str,
-) -> Result<Option<AppliedConfig>, kube::Error> {
+) -> Result<Option<AppliedConfig>> {
     let config_maps = Api::<ConfigMap>::namespaced(client.clone(), namespace);
     let generation = fetch_policy_generation(client, namespace, names::first_policy_name(policy)).await?;
     let config_map = config_maps.get_opt(&names::policy_object_name(policy)).await?;
@@ -74,11 +74,7 @@ fn forwarding_listener_names(config: &SidecarConfig) -> Vec<String> {
 }
 
 /// Returns a policy's generation, or `None` if it does not exist.
-async fn fetch_policy_generation(
-    client: &Client,
-    namespace: &str,
-    policy: &str,
-) -> Result<Option<i64>, kube::Error> {
+async fn fetch_policy_generation(client: &Client, namespace: &str, policy: &str) -> Result<Option<i64>> {
     Ok(match names::strip_cluster_prefix(policy) {
         Some(name) => {
             let policies = Api::<DeserializeGuard<ClusterSidecarPolicy>>::all(client.clone());

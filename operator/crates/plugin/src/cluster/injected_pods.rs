@@ -39,7 +39,7 @@ pub(crate) async fn visit_unfinished_pods(
     namespace: Option<&str>,
     params: ListParams,
     mut visit: impl FnMut(ObjectMeta),
-) -> Result<(), kube::Error> {
+) -> kube::Result<()> {
     let fields = params.field_selector.iter().map(String::as_str).chain([UNFINISHED_PODS_SELECTOR]);
     let fields = fields.collect::<Vec<_>>().join(",");
     visit_all(&scoped_api(client, namespace), params.fields(&fields), |mut pod: PartialObjectMeta<Pod>| {

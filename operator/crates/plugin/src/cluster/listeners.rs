@@ -5,6 +5,7 @@ use std::fmt;
 use crds::{
     config::{Cache, SidecarConfig},
     listener::ListenerKind,
+    units::ListenAddress,
 };
 use serde::Serialize;
 
@@ -30,29 +31,25 @@ impl ListenerSummary {
             let http = config.http.get(listener.index).filter(|_| listener.kind == ListenerKind::Http);
             Self {
                 name: listener.name.to_owned(),
-                protocol: listener.kind.as_str(),
+                protocol: listener.kind.name(),
                 address: (!listener.is_captured).then(|| listener.socket_address().to_string()),
                 port: listener.port,
                 host: http.and_then(|http| http.names.captured.clone()),
                 cache: http.and_then(|http| Some(describe_cache(http.cache.as_ref()?))),
             }
         });
-        let store = config.kv.as_ref().map(|store| Self {
-            name: "key-value store".to_owned(),
-            protocol: "kv",
-            address: Some(store.address.with_port(store.settings.port).to_string()),
-            port: store.settings.port,
-            host: None,
-            cache: None,
-        });
-        let redis = config.kv.as_ref().and_then(|store| store.redis_socket()).map(|(address, port)| Self {
-            name: validation::KV_REDIS_DISPLAY_NAME.to_owned(),
+        let kv_socket = |name: &str, address: &ListenAddress, port| Self {
+            name: name.to_owned(),
             protocol: "kv",
             address: Some(address.with_port(port).to_string()),
             port,
             host: None,
             cache: None,
-        });
+        };
+        let kv = config.kv.as_ref();
+        let store = kv.map(|store| kv_socket("key-value store", &store.address, store.settings.port));
+        let redis = kv.and_then(|store| store.redis_socket());
+        let redis = redis.map(|(address, port)| kv_socket(validation::KV_REDIS_DISPLAY_NAME, &address, port));
         listeners.chain(store).chain(redis).collect()
     }
 
@@ -64,7 +61,7 @@ impl ListenerSummary {
     }
 
     pub(crate) fn is_http(&self) -> bool {
-        self.protocol == ListenerKind::Http.as_str()
+        self.protocol == ListenerKind::Http.name()
     }
 }
 

@@ -12,7 +12,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
     jiff::Timestamp,
 };
-use kube::{Api, Client, ResourceExt, api::ListParams};
+use kube::{Api, Client, ResourceExt, Result, api::ListParams};
 use operator_diagnosis::{
     diagnosis::{ClusterObjects, NamespaceLabels, PolicyState, Problem, diagnose},
     listing::{list_all, scoped_api},
@@ -47,11 +47,7 @@ pub(crate) struct Observation {
 
 impl Observation {
     /// Lists the objects of `namespace`, or of all namespaces. Fails only if the pods cannot be listed.
-    pub(crate) async fn list(
-        client: &Client,
-        namespace: Option<&str>,
-        params: &ListParams,
-    ) -> Result<Self, kube::Error> {
+    pub(crate) async fn list(client: &Client, namespace: Option<&str>, params: &ListParams) -> Result<Self> {
         let mut observation = Self::default();
         observation.survey.list_pods(&scoped_api(client, namespace), params).await?;
         let services = observation.survey.list_services(client, namespace).await;
@@ -93,12 +89,12 @@ impl Observation {
         self.read_applied_policies(client, namespace, &own_policies).await;
     }
 
-    fn note<T: Default>(&mut self, subject: &str, result: Result<T, kube::Error>) -> T {
+    fn note<T: Default>(&mut self, subject: &str, result: Result<T>) -> T {
         result.map_err(|error| self.unread.push((subject.to_owned(), error))).unwrap_or_default()
     }
 
     /// Removes and returns the error of reading `subject`.
-    pub(crate) fn take_error(&mut self, subject: &str) -> Result<(), kube::Error> {
+    pub(crate) fn take_error(&mut self, subject: &str) -> Result<()> {
         let index = self.unread.iter().position(|(unread, _)| unread == subject);
         index.map_or(Ok(()), |index| Err(self.unread.remove(index).1))
     }
@@ -212,7 +208,7 @@ async fn list_policies(
     client: &Client,
     namespace: Option<&str>,
     params: &ListParams,
-) -> Result<(Vec<PolicyState>, Vec<Arc<SidecarPolicy>>), kube::Error> {
+) -> Result<(Vec<PolicyState>, Vec<Arc<SidecarPolicy>>)> {
     let unparsable = |metadata: ObjectMeta, name: String, error: String| PolicyState {
         namespace: metadata.namespace.unwrap_or_default(),
         name,
@@ -273,10 +269,7 @@ fn last_edit_time(metadata: &ObjectMeta) -> Option<Timestamp> {
     edits.filter_map(|entry| entry.time.as_ref()).chain(&metadata.creation_timestamp).map(|time| time.0).max()
 }
 
-async fn list_namespaces(
-    client: &Client,
-    namespace: Option<&str>,
-) -> Result<Vec<NamespaceLabels>, kube::Error> {
+async fn list_namespaces(client: &Client, namespace: Option<&str>) -> Result<Vec<NamespaceLabels>> {
     let api = Api::<Namespace>::all(client.clone());
     let namespaces = match namespace {
         Some(namespace) => vec![api.get(namespace).await?],

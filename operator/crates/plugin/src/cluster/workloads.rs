@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crds::names::annotations::{INJECT, POLICY};
 use k8s_openapi::{api::core::v1::Event, jiff::Timestamp};
 use kube::{
-    Api, Client, ResourceExt,
+    Api, Client, ResourceExt, Result,
     api::{ApiResource, DynamicObject, GroupVersionKind, ListParams},
 };
 use operator_diagnosis::{
@@ -57,7 +57,7 @@ pub(super) async fn find_annotated(
     namespace: Option<&str>,
     survey: &MeshSurvey,
     params: &ListParams,
-) -> Result<Vec<WorkloadFault>, kube::Error> {
+) -> Result<Vec<WorkloadFault>> {
     let mut without_sidecar = BTreeMap::new();
     for pod in &survey.pods {
         if pod.policy_name.is_none() && !(pod.is_opted_in || pod.is_opted_out || pod.state.is_terminating) {
@@ -134,7 +134,7 @@ pub(crate) async fn list_past_problems(
     client: &Client,
     namespace: Option<&str>,
     current: &[Problem],
-) -> Result<Vec<PastProblem>, kube::Error> {
+) -> Result<Vec<PastProblem>> {
     let events = list_events(client, namespace, &format!("reportingComponent={EVENT_REPORTER}")).await?;
     Ok(past_problems(events, current, Timestamp::now()))
 }
@@ -144,7 +144,7 @@ pub(super) async fn list_events(
     client: &Client,
     namespace: Option<&str>,
     fields: &str,
-) -> Result<Vec<Event>, kube::Error> {
+) -> Result<Vec<Event>> {
     let params = ListParams::default().fields(fields);
     let mut events = list_all(&scoped_api::<Event>(client, namespace), &params).await?;
     events.sort_by_key(|event| event.last_timestamp.clone());
@@ -152,10 +152,7 @@ pub(super) async fn list_events(
 }
 
 /// Finds the controllers that we kept from creating a pod, and that still lack one.
-pub(super) async fn find_rejected(
-    client: &Client,
-    namespace: Option<&str>,
-) -> Result<Vec<WorkloadFault>, kube::Error> {
+pub(super) async fn find_rejected(client: &Client, namespace: Option<&str>) -> Result<Vec<WorkloadFault>> {
     let mut messages = BTreeMap::new();
     for Event { involved_object: object, message, .. } in
         list_events(client, namespace, "reason=FailedCreate").await?

@@ -60,9 +60,7 @@ pub(crate) fn expand_paths(paths: &[PathBuf]) -> Result<Vec<PathBuf>, DocumentEr
             path.extension()
                 .is_some_and(|extension| MANIFEST_EXTENSIONS.iter().any(|expected| extension == *expected))
         });
-        if manifests.is_empty() {
-            return Err(DocumentError::Empty { path: path.clone() });
-        }
+        (!manifests.is_empty()).ok_or_else(|| DocumentError::Empty { path: path.clone() })?;
         manifests.sort();
         files.extend(manifests);
     }
@@ -76,14 +74,11 @@ pub(crate) fn read_documents(path: &Path) -> Result<Vec<Document>, DocumentError
         true => read_stdin().map_err(read_error)?,
         false => fs::File::open(path).and_then(read_limited).map_err(read_error)?,
     };
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(DocumentError::TooLarge { path: path.to_owned() });
-    }
+    (bytes.len() as u64 <= MAX_FILE_BYTES)
+        .ok_or_else(|| DocumentError::TooLarge { path: path.to_owned() })?;
     // A byte order mark, which Windows editors and shells write, overrides the encoding.
     let (text, _, is_malformed) = UTF_8.decode(&bytes);
-    if is_malformed {
-        return Err(DocumentError::Encoding { path: path.to_owned() });
-    }
+    (!is_malformed).ok_or_else(|| DocumentError::Encoding { path: path.to_owned() })?;
     parse(&text).map_err(|source| DocumentError::Yaml { path: path.to_owned(), source })
 }
 

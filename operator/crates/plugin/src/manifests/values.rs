@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+pub(crate) use crds::schema_check::array_elements as items;
 use serde_json::Value;
 
 pub(crate) type StringMap = BTreeMap<String, String>;
@@ -10,10 +11,6 @@ pub(crate) type StringMap = BTreeMap<String, String>;
 pub(crate) fn string_map(object: &Value) -> StringMap {
     let entries = object.as_object().into_iter().flatten();
     entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
-}
-
-pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 pub(crate) fn text(value: &Value) -> &str {

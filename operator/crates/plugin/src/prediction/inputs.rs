@@ -138,7 +138,7 @@ impl PredictionInputs {
         self.unread.is_empty()
     }
 
-    async fn read_policies(&mut self, client: &Client, namespace: Option<&str>) -> Result<(), kube::Error> {
+    async fn read_policies(&mut self, client: &Client, namespace: Option<&str>) -> kube::Result<()> {
         let params = ListParams::default();
         let policies = &mut self.change.before;
         let own = scoped_api::<MaybeParsed<SidecarPolicy>>(client, namespace).list(&params).await;
@@ -263,7 +263,7 @@ impl PredictionInputs {
 }
 
 /// Treats a kind whose CRD is not installed as one without objects.
-fn items_if_installed<K: Clone>(listed: Result<ObjectList<K>, kube::Error>) -> Result<Vec<K>, kube::Error> {
+fn items_if_installed<K: Clone>(listed: kube::Result<ObjectList<K>>) -> kube::Result<Vec<K>> {
     match listed {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
         listed => Ok(listed?.items),

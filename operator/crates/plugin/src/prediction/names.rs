@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use crds::policy::CapturedName;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::{Api, Client};
+use kube::{Api, Client, Result};
 use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
 use operator_injection::inject::captured::{allows_net_admin, net_admin_denied_message};
 
@@ -19,10 +19,7 @@ pub(crate) struct NamespaceCapturedHosts {
     pub(crate) redirect_error: Option<String>,
 }
 
-pub(crate) async fn fetch_captured_hosts(
-    client: &Client,
-    namespace: &str,
-) -> Result<NamespaceCapturedHosts, kube::Error> {
+pub(crate) async fn fetch_captured_hosts(client: &Client, namespace: &str) -> Result<NamespaceCapturedHosts> {
     let source = KubePolicySource { client: client.clone(), index: Arc::default() };
     let policies = source.fetch_policies(namespace).await.map_err(|error| error.source)?;
     let mut captures = NamespaceCapturedHosts::default();

@@ -147,11 +147,7 @@ impl ServiceLookup {
 }
 
 impl ClusterServices {
-    fn store_services(
-        &mut self,
-        namespace: &str,
-        response: Result<Vec<Service>, kube::Error>,
-    ) -> Option<Finding> {
+    fn store_services(&mut self, namespace: &str, response: kube::Result<Vec<Service>>) -> Option<Finding> {
         match response {
             Ok(services) => {
                 for service in services {

@@ -54,7 +54,7 @@ fn from_object(object: &Value, namespace: &str, source: WorkloadSource) -> Vec<W
         let suffix =
             if paths.len() > 1 { format!(", {}", templates::to_field_path(path)) } else { String::new() };
         let template = object.pointer(path)?.clone();
-        let mut workload = Workload::new(namespace, kind, &format!("{name}{suffix}"), source, template);
+        let mut workload = Workload::new(namespace, kind, format!("{name}{suffix}"), source, template);
         workload.claim_templates =
             templates::volume_claim_names(object).into_iter().map(str::to_owned).collect();
         workload.replicas = object["spec"]["replicas"].as_u64();
@@ -114,7 +114,7 @@ fn add_pod(workloads: &mut BTreeMap<(String, String, String), Workload>, object:
     pod["metadata"]["annotations"][INJECT] = "true".into();
     let (kind, name) = controller_of(&pod);
     let own =
-        Workload::new(&object.namespace().unwrap_or_default(), kind, name, WorkloadSource::Pod, pod.clone());
+        Workload::new(object.namespace().unwrap_or_default(), kind, name, WorkloadSource::Pod, pod.clone());
     let workload = workloads.entry(key(&own)).or_insert(own);
     workload.add_running_pod(object.annotations());
     if workload.source == WorkloadSource::Cluster {

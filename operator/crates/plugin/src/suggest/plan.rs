@@ -185,7 +185,7 @@ impl<'a> Suggestion<'a> {
         if kind == ListenerKind::Tcp {
             (listener.kind, listener.reason) = (kind, reason);
         }
-        listener.is_s3 |= address.is_s3;
+        listener.is_s3 |= address.is_s3 || port.name.split('-').any(|word| word == "s3");
         listener.is_absolute |= address.host.ends_with('.');
         listener.sources.insert(address.source.clone());
         Ok(())

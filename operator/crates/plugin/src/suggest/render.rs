@@ -73,7 +73,7 @@ fn write_policy(suggestion: &Suggestion<'_>, out: &mut dyn Write) -> io::Result<
     ] {
         let mut listeners = suggestion.listeners.iter().filter(|listener| listener.kind == kind).peekable();
         if listeners.peek().is_some() {
-            writeln!(out, "  {}:  # {purpose}", kind.as_str())?;
+            writeln!(out, "  {}:  # {purpose}", kind.name())?;
         }
         listeners.try_for_each(|listener| write_listener(listener, out))?;
     }

@@ -17,16 +17,14 @@ use crate::cluster::connection::Connection;
 const MAX_AGE: Duration = Duration::from_secs(30);
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
+#[derive(derive_ctor::ctor)]
 pub(super) struct PodNames<'a> {
     connection: &'a Connection,
+    #[ctor(default)]
     namespaces: HashMap<String, (Instant, HashMap<IpAddr, String>)>,
 }
 
 impl<'a> PodNames<'a> {
-    pub(super) fn new(connection: &'a Connection) -> Self {
-        Self { connection, namespaces: HashMap::new() }
-    }
-
     /// Looks in the namespace of the listener's mesh Service, or else in that of the tapped pods.
     pub(super) async fn find(&mut self, listener: &str, address: Option<&str>) -> Option<String> {
         let ip = address?.parse::<SocketAddr>().ok()?.ip().to_canonical();

@@ -16,7 +16,7 @@ use operator_diagnosis::traffic::{MeshEdge, Peer, fold_edges};
 use operator_injection::inject::select::is_cluster_scoped;
 use serde_json::json;
 
-use super::{Selection, TrafficError, TrafficView};
+use super::{Result, Selection, TrafficError, TrafficView};
 use crate::output::format_names;
 
 /// The calls to the pods of one namespace.
@@ -37,7 +37,7 @@ struct NamespaceCalls<'a> {
 }
 
 /// Prints one merge patch for each namespace.
-pub(super) fn print_rules(view: &TrafficView, mut out: impl Write) -> Result<(), TrafficError> {
+pub(super) fn print_rules(view: &TrafficView, mut out: impl Write) -> Result<()> {
     // The other callers of any other workload are unknown, and a rule for it would lock them out.
     let callees: BTreeSet<&Peer> = view.selected_meshed_pods().map(|pod| &pod.workload).collect();
     let mut namespaces = BTreeMap::<&str, NamespaceCalls<'_>>::new();
@@ -58,9 +58,7 @@ pub(super) fn print_rules(view: &TrafficView, mut out: impl Write) -> Result<(),
             }
         }
     }
-    if namespaces.is_empty() {
-        return Err(TrafficError::NoCalls);
-    }
+    (!namespaces.is_empty()).ok_or(TrafficError::NoCalls)?;
     let folded = fold_edges(&view.edges);
     for (index, (namespace, calls)) in namespaces.iter_mut().enumerate() {
         let mut reports =

@@ -13,7 +13,7 @@ use operator_diagnosis::{
 use operator_injection::{inject::captured::BypassedHostname, sidecar_report::sanitize};
 use serde::Serialize;
 
-use super::{ScopeArgs, Selection, TrafficError, TrafficView, allow, table::Table};
+use super::{Result, ScopeArgs, Selection, TrafficView, allow, table::Table};
 use crate::{
     cluster::{
         connection::{self, Connection, ConnectionArgs},
@@ -77,7 +77,7 @@ pub async fn edges(
     flags: &ConnectionArgs,
     out: impl Write,
     notes: impl Write,
-) -> Result<(), TrafficError> {
+) -> Result<()> {
     let max_width = terminal_output::stdout_width().filter(|_| !matches!(args.format, EdgesFormat::Wide));
     let connection = connection::connect(flags).map_err(ClusterError::from)?;
     print_edges(args, &connection, &flags.context_flags(), max_width, out, notes).await
@@ -90,7 +90,7 @@ pub(super) async fn print_edges(
     max_width: Option<usize>,
     out: impl Write,
     mut notes: impl Write,
-) -> Result<(), TrafficError> {
+) -> Result<()> {
     let view = TrafficView::fetch(&args.scope, connection, &mut notes).await?;
     let format = match args.format {
         EdgesFormat::Text | EdgesFormat::Wide => {
@@ -134,7 +134,7 @@ fn uncaptured_calls(view: &TrafficView) -> BTreeSet<UncapturedCall<'_>> {
                 calls.insert(UncapturedCall {
                     from,
                     name: sanitize(name),
-                    reason: reason.as_str(),
+                    reason: reason.name(),
                     why: sanitize(why),
                 });
             }

@@ -56,6 +56,8 @@ pub enum TrafficError {
     Write(#[from] io::Error),
 }
 
+type Result<T, E = TrafficError> = std::result::Result<T, E>;
+
 /// The arguments that select the traffic.
 #[derive(Debug, Clone, Args)]
 pub struct ScopeArgs {
@@ -156,11 +158,7 @@ impl Selection {
 
 impl TrafficView {
     /// Queries the sidecars with the caller's credentials, and warns in `notes` of those that did not report.
-    async fn fetch(
-        args: &ScopeArgs,
-        connection: &Connection,
-        mut notes: impl Write,
-    ) -> Result<Self, TrafficError> {
+    async fn fetch(args: &ScopeArgs, connection: &Connection, mut notes: impl Write) -> Result<Self> {
         let Connection { client, namespace } = connection;
         let home = (!args.all_namespaces).then(|| namespace.clone());
         let place = describe_scope(home.as_deref());
@@ -282,7 +280,7 @@ impl TrafficView {
 
     /// Explains an empty table, including any problem that may be its cause. For a script, an empty list is a valid
     /// result.
-    fn require_meshed_pods(&self, notes: impl Write, context_flags: &str) -> Result<(), TrafficError> {
+    fn require_meshed_pods(&self, notes: impl Write, context_flags: &str) -> Result<()> {
         if self.selected_meshed_pods().next().is_none() {
             self.write_problems(notes, context_flags)?;
             return Err(TrafficError::NoMeshedPods { scope: self.scope.clone() });

@@ -9,7 +9,7 @@ use std::{
 use operator_diagnosis::traffic::{PathTable, PathTraffic};
 use serde::Serialize;
 
-use super::{ScopeArgs, TrafficError, table::Table};
+use super::{Result, ScopeArgs, table::Table};
 use crate::{
     cluster::connection::{Connection, ConnectionArgs},
     output::{Printable, format_latency, format_names},
@@ -37,7 +37,7 @@ impl PathList {
         flags: &ConnectionArgs,
         max_width: Option<usize>,
         mut notes: impl Write,
-    ) -> Result<Self, TrafficError> {
+    ) -> Result<Self> {
         let selected =
             select_pods(&args.full_reference().unwrap_or_default(), connection, flags, &mut notes).await?;
         let session =
@@ -74,9 +74,7 @@ fn wait_for_taps(
             line.write_notice(&mut notes)?;
         }
     }
-    if started.is_empty() {
-        return Err(TapError::StartTimeout);
-    }
+    (!started.is_empty()).ok_or(TapError::StartTimeout)?;
     if let Some(names) = format_names(pods.iter().filter(|pod| !started.contains(*pod))) {
         writeln!(notes, "warning: the requests of {names} are not counted, because no tap started there")?;
     }

@@ -13,7 +13,9 @@ use operator_diagnosis::{
 };
 use serde::Serialize;
 
-use super::{ScopeArgs, Selection, TrafficError, TrafficView, has_kind, paths::PathList, table::Table};
+use super::{
+    Result, ScopeArgs, Selection, TrafficError, TrafficView, has_kind, paths::PathList, table::Table,
+};
 use crate::{
     cluster::{
         connection::{self, Connection, ConnectionArgs},
@@ -112,12 +114,7 @@ impl StatArgs {
 }
 
 /// Prints the selected traffic.
-pub async fn stat(
-    args: &StatArgs,
-    flags: &ConnectionArgs,
-    out: impl Write,
-    notes: impl Write,
-) -> Result<(), TrafficError> {
+pub async fn stat(args: &StatArgs, flags: &ConnectionArgs, out: impl Write, notes: impl Write) -> Result<()> {
     let connection = connection::connect(flags).map_err(ClusterError::from)?;
     let max_width = terminal_output::stdout_width().filter(|_| !matches!(args.format, StatFormat::Wide));
     match args.by {
@@ -136,7 +133,7 @@ pub(super) async fn print_stat(
     max_width: Option<usize>,
     out: impl Write,
     mut notes: impl Write,
-) -> Result<(), TrafficError> {
+) -> Result<()> {
     let view = TrafficView::fetch(&args.scope, connection, &mut notes).await?;
     let items = match view.selection {
         Selection::Kind(kind) => workload_rows(&view, kind),

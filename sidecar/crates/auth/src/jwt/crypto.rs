@@ -100,9 +100,7 @@ impl JwtVerifier for RingVerifier {
 }
 
 fn new_verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerifier>, Error> {
-    if key.family() != algorithm.family() {
-        return Err(ErrorKind::InvalidAlgorithm.into());
-    }
+    (key.family() == algorithm.family()).ok_or(ErrorKind::InvalidAlgorithm)?;
     let scheme = SignatureScheme::for_algorithm(*algorithm).ok_or(ErrorKind::UnsupportedAlgorithm)?;
     Ok(Box::new(RingVerifier { algorithm: *algorithm, scheme, key: key.kind().clone() }))
 }

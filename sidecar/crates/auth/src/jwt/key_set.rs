@@ -66,9 +66,7 @@ impl FileContent for KeySet {
 impl KeySet {
     pub(super) fn from_json(bytes: &[u8]) -> Result<Self, KeySetError> {
         let JwksDocument { keys } = serde_json::from_slice(bytes)?;
-        if keys.len() > MAX_KEYS {
-            return Err(KeySetError::TooManyKeys);
-        }
+        (keys.len() <= MAX_KEYS).ok_or(KeySetError::TooManyKeys)?;
         let keys: Vec<VerificationKey> = keys.iter().filter_map(VerificationKey::from_jwk).collect();
         if keys.is_empty() { Err(KeySetError::NoUsableKeys) } else { Ok(Self(keys)) }
     }

@@ -27,8 +27,9 @@ use super::{
 
 /// All key set sources in use. Listeners with the same settings share a source, and clones share the same
 /// state.
-#[derive(derive_more::Debug, Clone)]
+#[derive(derive_more::Debug, Clone, educe::Educe)]
 #[debug("JwksRegistry")]
+#[educe(Default(expression = Self::new(TlsStore::default(), Arc::new(SystemDns::default()))))]
 pub struct JwksRegistry(Arc<RegistryInner>);
 
 struct RegistryInner {
@@ -37,12 +38,6 @@ struct RegistryInner {
     dns: Arc<dyn DnsResolver>,
     /// Wakes the fetch loop when a key set needs to be fetched.
     fetch_needed: Arc<Notify>,
-}
-
-impl Default for JwksRegistry {
-    fn default() -> Self {
-        Self::new(TlsStore::default(), Arc::new(SystemDns::default()))
-    }
 }
 
 impl JwksRegistry {

@@ -264,9 +264,7 @@ impl JwtValidator {
     fn verify(&self, token: &[u8], keys: &KeySet) -> Result<Claims, TokenError> {
         let header = decode_header(token).map_err(|error| to_token_error(error.kind()))?;
         // Critical header parameters have to be understood, and none is supported.
-        if header.crit.is_some() {
-            return Err(TokenError::Malformed);
-        }
+        header.crit.is_none().ok_or(TokenError::Malformed)?;
         let validation = self.validations.iter().find(|(algorithm, _)| *algorithm == header.alg);
         let (_, validation) = validation.ok_or(TokenError::AlgorithmNotAllowed)?;
         let key_id = header.kid.as_deref();

@@ -2,6 +2,7 @@
 //! periodically, and sooner if a token names an unknown key. A key that the set no longer has is revoked.
 
 use std::{
+    mem::DropGuard,
     pin::pin,
     sync::{
         Arc,
@@ -115,7 +116,7 @@ impl JwksSource {
         if has_changed() || !self.is_fetch_imminent() {
             return has_changed();
         }
-        let _guard = WaiterGuard(&self.waiters);
+        let _guard = DropGuard::new(&self.waiters, |waiters| _ = waiters.fetch_sub(1, Ordering::Relaxed));
         if self.waiters.fetch_add(1, Ordering::Relaxed) < MAX_REFETCH_WAITERS {
             let _ = timeout(REFETCH_WAIT_TIMEOUT, finished).await;
         }
@@ -228,15 +229,6 @@ impl JwksSource {
             KeyLocation::File(file) => file.path().to_owned(),
             KeyLocation::Url(remote) => remote.url().to_owned(),
         }
-    }
-}
-
-/// Decrements the waiter count on drop.
-struct WaiterGuard<'a>(&'a AtomicUsize);
-
-impl Drop for WaiterGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use sidecar_net::remote::{RemoteEndpoint, RequestSpec};
 
-use super::error_response::{IssuerError, issuer_failure};
+use super::error_response::{Result, issuer_failure};
 use crate::jwt::JwksRegistry;
 
 /// Timeout for one request to the issuer.
@@ -26,11 +26,12 @@ const MAX_RESPONSE_BYTES: usize = 2 << 20;
 const RESERVED_CHARS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Sends requests with the issuer's TLS settings and a set of headers.
-#[derive(Clone)]
+#[derive(Clone, getset::WithSetters)]
 pub(super) struct ApiClient {
     pub(super) key_sets: JwksRegistry,
     tls: Option<BackendTls>,
     headers: HeaderMap,
+    #[getset(set_with = "pub(super)")]
     timeout: Duration,
     uses_proxy: bool,
 }
@@ -57,48 +58,40 @@ impl ApiClient {
         self
     }
 
-    pub(super) fn with_timeout(self, timeout: Duration) -> Self {
-        Self { timeout, ..self }
-    }
-
     /// Ignores the forward proxy of the environment.
     pub(super) fn without_proxy(self) -> Self {
         Self { uses_proxy: false, ..self }
     }
 
     /// Sends a GET request and returns the response, whatever its status.
-    pub(super) async fn get(&self, url: &str) -> Result<Response<Bytes>, IssuerError> {
+    pub(super) async fn get(&self, url: &str) -> Result<Response<Bytes>> {
         self.send(url, Method::GET, Bytes::new()).await
     }
 
     /// Sends a GET request. Fails unless the response is a 2xx with a JSON body.
-    pub(super) async fn get_json(&self, url: &str) -> Result<Value, IssuerError> {
+    pub(super) async fn get_json(&self, url: &str) -> Result<Value> {
         parse_json(url, &self.get(url).await?)
     }
 
-    pub(super) async fn post_form(
-        &self,
-        url: &str,
-        form: &[(&str, &str)],
-    ) -> Result<Response<Bytes>, IssuerError> {
+    pub(super) async fn post_form(&self, url: &str, form: &[(&str, &str)]) -> Result<Response<Bytes>> {
         let body = Serializer::new(String::new()).extend_pairs(form).finish();
         let client = self.clone().with_header("content-type", "application/x-www-form-urlencoded");
         client.send(url, Method::POST, body.into()).await
     }
 
-    pub(super) async fn post_json(&self, url: &str, body: &Value) -> Result<Value, IssuerError> {
+    pub(super) async fn post_json(&self, url: &str, body: &Value) -> Result<Value> {
         let client = self.clone().with_header("content-type", "application/json");
         parse_json(url, &client.send(url, Method::POST, body.to_string().into()).await?)
     }
 
-    pub(super) fn endpoint(&self, url: &str) -> Result<RemoteEndpoint, IssuerError> {
+    pub(super) fn endpoint(&self, url: &str) -> Result<RemoteEndpoint> {
         let url = url.parse().map_err(|error: ValueError| issuer_failure(error.to_string()))?;
         let endpoint = self.key_sets.http_client(url, self.tls.as_ref());
         let endpoint = endpoint.map_err(|problem| issuer_failure(problem.to_string()))?;
         Ok(if self.uses_proxy { endpoint.with_proxy() } else { endpoint })
     }
 
-    async fn send(&self, url: &str, method: Method, body: Bytes) -> Result<Response<Bytes>, IssuerError> {
+    async fn send(&self, url: &str, method: Method, body: Bytes) -> Result<Response<Bytes>> {
         let endpoint = self.endpoint(url)?;
         let headers = self.headers.clone();
         let spec =
@@ -108,7 +101,7 @@ impl ApiClient {
 }
 
 /// Returns the JSON body of a successful response from `url`.
-pub(super) fn parse_json(url: &str, response: &Response<Bytes>) -> Result<Value, IssuerError> {
+pub(super) fn parse_json(url: &str, response: &Response<Bytes>) -> Result<Value> {
     let status = response.status();
     let body = status.is_success().then(|| serde_json::from_slice(response.body()).ok()).flatten();
     body.ok_or_else(|| {

@@ -110,9 +110,7 @@ impl CookieJar {
         previous_chunks: usize,
     ) -> Result<String, SessionTooLarge> {
         let count = value.len().div_ceil(COOKIE_CHUNK_LEN).max(1);
-        if count > MAX_COOKIE_CHUNKS {
-            return Err(SessionTooLarge);
-        }
+        (count <= MAX_COOKIE_CHUNKS).ok_or(SessionTooLarge)?;
         let mut lines = String::new();
         for index in 0..count {
             // The value is ASCII, so it can be sliced at any index.

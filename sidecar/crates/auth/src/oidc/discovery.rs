@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 
 use super::{
     api::ApiClient,
-    error_response::{IssuerError, issuer_failure},
+    error_response::{IssuerError, Result, issuer_failure},
     verifier::signature_validator,
 };
 use crate::jwt::JwtValidator;
@@ -87,7 +87,7 @@ impl ProviderMetadata {
 
 /// Returns the issuer's endpoints. Fetches the discovery document unless the settings name all that are
 /// required.
-pub(super) async fn discover(settings: &Oidc, api: &ApiClient) -> Result<IssuerEndpoints, IssuerError> {
+pub(super) async fn discover(settings: &Oidc, api: &ApiClient) -> Result<IssuerEndpoints> {
     let OidcEndpoints { authorization, token, jwks, user_info, end_session } = settings.endpoints.clone();
     let provider = settings.provider();
     let authorization =
@@ -130,7 +130,7 @@ pub(super) async fn discover(settings: &Oidc, api: &ApiClient) -> Result<IssuerE
 
 /// Locates the key set of an additional issuer of bearer tokens. Falls back to a well-known path if the
 /// issuer has no discovery document.
-pub(super) async fn discover_key_set(api: &ApiClient, issuer: &HttpUrl) -> Result<HttpUrl, IssuerError> {
+pub(super) async fn discover_key_set(api: &ApiClient, issuer: &HttpUrl) -> Result<HttpUrl> {
     let failure = |reason: String| discovery_failure(issuer, &reason);
     match ProviderMetadata::fetch(api, issuer).await {
         Ok(document) => {

@@ -143,10 +143,7 @@ pub(crate) fn serve<'a>(
                 true => Ok(user),
                 false => Err(deny_user(oidc, context, &user)),
             };
-            let user = match user {
-                Some(user) => Some(user.and_then(check_rules)),
-                None => find_password_user(),
-            };
+            let user = user.map_or_else(find_password_user, |user| Some(user.and_then(check_rules)));
             match user {
                 Some(Ok(user)) => identify_user(oidc, endpoint, context, &user),
                 Some(Err(pending @ AuthCheck::Pending(_))) => pending,

@@ -15,6 +15,8 @@ pub(super) enum IssuerError {
     Rejected(String),
 }
 
+pub(super) type Result<T, E = IssuerError> = std::result::Result<T, E>;
+
 pub(super) fn issuer_failure(reason: impl Into<String>) -> IssuerError {
     IssuerError::Failed(reason.into())
 }

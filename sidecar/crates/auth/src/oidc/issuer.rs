@@ -15,7 +15,7 @@ use tokio::{
 use super::{
     api::{ApiClient, ISSUER_REQUEST_TIMEOUT},
     discovery::{IssuerEndpoints, discover},
-    error_response::{GrantType, IssuerError, issuer_failure},
+    error_response::{GrantType, IssuerError, Result, issuer_failure},
     identity::{IssuedIdentity, TokenResponse, apply_claim_mapping, checks_email_verified},
     oauth2_proxy::providers::Provider,
     secrets::ClientCredentials,
@@ -101,7 +101,7 @@ impl IssuerClient {
 
     /// Returns the endpoints, running discovery unless the last result is still fresh. Keeps the previous
     /// endpoints if discovery fails.
-    pub(super) async fn resolve_endpoints(&self) -> Result<Arc<IssuerEndpoints>, IssuerError> {
+    pub(super) async fn resolve_endpoints(&self) -> Result<Arc<IssuerEndpoints>> {
         let _guard = self.discovery_lock.lock().await;
         let is_stale = |last: Arc<DiscoveryRecord>| {
             last.finished_at.elapsed()
@@ -137,7 +137,7 @@ impl IssuerClient {
         &self,
         client: &ClientCredentials,
         exchange: CodeExchange,
-    ) -> Result<IssuedIdentity, IssuerError> {
+    ) -> Result<IssuedIdentity> {
         let _permit = acquire_permit(&self.login_permits).await?;
         let endpoints = &*self.resolve_endpoints().await?;
         let provider = self.settings.provider();
@@ -197,7 +197,7 @@ impl IssuerClient {
         client: &ClientCredentials,
         refresh_token: &str,
         subject: &str,
-    ) -> Result<IssuedIdentity, IssuerError> {
+    ) -> Result<IssuedIdentity> {
         let _permit = acquire_permit(&self.refresh_permits).await?;
         if !self.settings.provider().kind.issues_refresh_tokens() {
             self.provider.validate_access_token(refresh_token).await?;
@@ -258,7 +258,7 @@ impl IssuerClient {
         client_id: &str,
         token: &str,
         issuer_time: Option<u64>,
-    ) -> Result<Claims, IssuerError> {
+    ) -> Result<Claims> {
         let invalid = |error| describe_invalid_id_token(error, issuer_time);
         let claims = match &endpoints.verifier {
             Some(verifier) => {
@@ -283,11 +283,7 @@ impl IssuerClient {
     }
 
     /// Fetches claims from the UserInfo endpoint, unless the ID token has all that the session needs.
-    async fn add_user_info(
-        &self,
-        endpoints: &IssuerEndpoints,
-        user: &mut IssuedIdentity,
-    ) -> Result<(), IssuerError> {
+    async fn add_user_info(&self, endpoints: &IssuerEndpoints, user: &mut IssuedIdentity) -> Result<()> {
         let is_complete = |claims: &Claims| {
             self.session_claims.iter().all(|name| claims.find(name).is_some())
                 && !self.lacks_email_status(claims)
@@ -336,13 +332,13 @@ impl IssuerClient {
     }
 }
 
-async fn acquire_permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, IssuerError> {
+async fn acquire_permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>> {
     let permit = timeout(ISSUER_REQUEST_TIMEOUT, semaphore.acquire()).await.ok().and_then(Result::ok);
     permit.ok_or_else(|| issuer_failure("too many concurrent logins; try again"))
 }
 
 /// Rejects UserInfo claims that name a different user. Profile APIs that are not OpenID Connect name none.
-fn check_user_info_subject(user: &IssuedIdentity, subject: &str) -> Result<(), IssuerError> {
+fn check_user_info_subject(user: &IssuedIdentity, subject: &str) -> Result<()> {
     match user.user_info.as_ref().and_then(|claims| claims.find("sub")) {
         Some(other) if other.as_str() != Some(subject) => {
             Err(issuer_failure("the UserInfo endpoint returned claims for a different user (sub)"))

@@ -15,7 +15,7 @@ use super::{
     compression::{deflate, inflate},
     cookies::CookieJar,
     discovery::IssuerEndpoints,
-    error_response::{IssuerError, issuer_failure},
+    error_response::{IssuerError, Result, issuer_failure},
     identity::IssuedIdentity,
     issuer::CodeExchange,
     pages::{ErrorPages, with_sign_in_link},
@@ -312,7 +312,7 @@ impl CallbackParams {
 
 impl Callback {
     /// Creates the user's session, and logs the outcome.
-    async fn complete(&self, user: IssuedIdentity, rules: &AllowRules) -> Result<LocalReply, IssuerError> {
+    async fn complete(&self, user: IssuedIdentity, rules: &AllowRules) -> Result<LocalReply> {
         let oidc = &self.oidc;
         let is_oauth2_proxy = oidc.settings.oauth2_proxy().is_some();
         warn_about_missing_data(&oidc.settings, &user);
@@ -360,7 +360,7 @@ impl Callback {
     }
 
     /// Saves a new session, and returns the value of its cookie.
-    async fn save(&self, session: &Session) -> Result<String, IssuerError> {
+    async fn save(&self, session: &Session) -> Result<String> {
         let oidc = &self.oidc;
         let Some(store) = &oidc.store else {
             return oidc

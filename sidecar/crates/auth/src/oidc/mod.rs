@@ -45,6 +45,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, LocalBoxFuture},
 };
+use itertools::Itertools;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
 use sidecar_base::{
     housekeeping::HousekeepingTimer,
@@ -235,10 +236,8 @@ impl OidcClients {
                 fix,
             ))
         };
-        let mut problems: Vec<_> = self.clients.live_values().into_iter().filter_map(describe).collect();
-        problems.sort_unstable_by(|one, other| one.message.cmp(&other.message));
-        problems.dedup();
-        problems
+        let problems = self.clients.live_values().into_iter().filter_map(describe);
+        problems.sorted_unstable_by(|one, other| one.message.cmp(&other.message)).dedup().collect()
     }
 }
 

@@ -94,8 +94,7 @@ impl<'a> BrowserRequest<'a> {
             attributes: self
                 .settings
                 .oauth2_proxy()
-                .map(|proxy| CookieAttributes::new(&proxy.cookies))
-                .unwrap_or_default(),
+                .map_or_default(|proxy| CookieAttributes::new(&proxy.cookies)),
         };
         // Auth subrequests often lack the scheme, but a browser sends the secure cookie only over HTTPS.
         let secure = self.is_secure()

@@ -4,6 +4,7 @@ use crds::{
     config::{ClaimHeader, Oidc, RequiredMembership},
     units::Duration,
 };
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sidecar_base::watched_file::sha256_digest;
@@ -106,10 +107,8 @@ impl SessionPolicy {
             .into_iter()
             .chain(settings.claim_headers.iter().cloned())
             .collect();
-        let mut claims: Vec<_> =
-            headers.iter().map(|header| header.claim.clone()).chain(rule_claims.iter().cloned()).collect();
-        claims.sort_unstable();
-        claims.dedup();
+        let claims = headers.iter().map(|header| header.claim.clone()).chain(rule_claims.iter().cloned());
+        let claims: Vec<_> = claims.sorted_unstable().dedup().collect();
         let seconds = |time: Duration| time.as_std().as_secs();
         let proxy = settings.oauth2_proxy();
         let provider = settings.provider();

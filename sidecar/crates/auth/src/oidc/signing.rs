@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{
     attempt::random_token,
-    error_response::{IssuerError, issuer_failure},
+    error_response::{Result, issuer_failure},
 };
 use crate::jwt::unix_time_secs;
 
@@ -35,7 +35,7 @@ pub(super) fn with_validity_period(mut claims: Value) -> Value {
 }
 
 /// Adds a validity period and an ID to `claims`, and signs them with RS256.
-pub(super) fn sign_assertion(pem: &str, claims: Value) -> Result<String, IssuerError> {
+pub(super) fn sign_assertion(pem: &str, claims: Value) -> Result<String> {
     let key = parse_rsa_key(pem)
         .ok_or_else(|| issuer_failure("the private key is not an RSA key in PEM format"))?;
     let mut claims = with_validity_period(claims);

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{
     api::ApiClient,
     discovery::IssuerEndpoints,
-    error_response::{GrantType, IssuerError, TokenErrorResponse, issuer_failure},
+    error_response::{GrantType, Result, TokenErrorResponse, issuer_failure},
     identity::TokenResponse,
     secrets::ClientCredentials,
     signing::sign_assertion,
@@ -28,7 +28,7 @@ pub(super) struct TokenRequest<'a> {
 
 impl TokenRequest<'_> {
     /// Returns the tokens, and the issuer's `Date` in seconds since the Unix epoch.
-    pub(super) async fn send(&self, api: &ApiClient) -> Result<(TokenResponse, Option<u64>), IssuerError> {
+    pub(super) async fn send(&self, api: &ApiClient) -> Result<(TokenResponse, Option<u64>)> {
         let response = self.send_with_credentials(api).await?;
         let url = self.endpoints.token.without_query();
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
@@ -47,7 +47,7 @@ impl TokenRequest<'_> {
         )))
     }
 
-    async fn send_with_credentials(&self, api: &ApiClient) -> Result<Response<Bytes>, IssuerError> {
+    async fn send_with_credentials(&self, api: &ApiClient) -> Result<Response<Bytes>> {
         let ClientCredentials { id, secret } = self.client;
         let url = self.endpoints.token.as_str();
         let provider = self.settings.provider();

@@ -6,7 +6,7 @@ use crds::{
     units::{Duration, HttpUrl},
 };
 
-use super::error_response::{IssuerError, issuer_failure};
+use super::error_response::{Result, issuer_failure};
 use crate::{
     claims::Claims,
     jwt::{JwksRegistry, JwtValidator, TokenError},
@@ -21,7 +21,7 @@ pub(super) fn signature_validator(
     settings: &Oidc,
     jwks_url: HttpUrl,
     key_sets: &JwksRegistry,
-) -> Result<JwtValidator, IssuerError> {
+) -> Result<JwtValidator> {
     let jwt = Jwt {
         issuer: String::new(),
         audiences: Vec::new(),

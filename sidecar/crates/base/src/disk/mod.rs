@@ -50,12 +50,14 @@ pub struct FileAccess {
 }
 
 /// Metadata that identifies a version of a file without reading it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, getset::CopyGetters)]
 pub struct FileStamp {
     inode: u64,
     size: u64,
     /// Modification time as seconds and nanoseconds.
     mtime: (i64, i64),
+    /// The permission bits.
+    #[getset(get_copy = "pub")]
     mode: u32,
     /// User and group IDs.
     owner: (u32, u32),
@@ -109,11 +111,6 @@ impl From<u32> for FileAccess {
 }
 
 impl FileStamp {
-    /// Returns the permission bits.
-    pub fn mode(&self) -> u32 {
-        self.mode
-    }
-
     pub fn group(&self) -> u32 {
         self.owner.1
     }
@@ -332,13 +329,7 @@ pub struct StagedFile<'a> {
 #[derive(Debug)]
 pub struct ValidationDirectory<'a> {
     parent: &'a Directory,
-    name: OsString,
-}
-
-impl ValidationDirectory<'_> {
-    pub fn name(&self) -> &OsStr {
-        &self.name
-    }
+    pub name: OsString,
 }
 
 impl Drop for ValidationDirectory<'_> {

@@ -110,7 +110,7 @@ fn preview_mirrors_directory_until_dropped() {
     let directory = Directory::open(temp_dir.path()).unwrap();
     let preview =
         directory.create_validation_dir("file.conf", 0o640.into(), |file| file.write_all(b"new")).unwrap();
-    let preview_path = temp_dir.path().join(preview.name());
+    let preview_path = temp_dir.path().join(&preview.name);
     for (name, content) in [("file.conf", "new"), ("other", "other"), ("d/below", "below")] {
         assert_eq!(fs::read_to_string(preview_path.join(name)).unwrap(), content);
     }
@@ -123,7 +123,7 @@ fn preview_mirrors_directory_until_dropped() {
     assert_eq!(fs::read(path_of("d/below")).unwrap(), b"below", "symlink targets should be kept");
 
     let preview = directory.create_validation_dir("file.conf", 0o640.into(), |_| Ok(())).unwrap();
-    let leftover = File::open(path_of("").join(preview.name())).unwrap();
+    let leftover = File::open(path_of("").join(&preview.name)).unwrap();
     mem::forget(preview);
     leftover.set_modified(SystemTime::now() - STALE_TEMP_FILE_AGE * 2).unwrap();
     directory.remove_stale_temp_files().unwrap();

@@ -34,6 +34,8 @@ pub use self::{
 };
 use crate::problem::Problem;
 
+type Result<T, E = Problem> = std::result::Result<T, E>;
+
 /// How often files are polled, and how long a file must be unchanged before it is read.
 pub const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -52,7 +54,7 @@ pub trait FileContent: Sized {
     const MAX_BYTES: u64;
 
     /// Parses the file's contents. `path` is only used in error messages.
-    fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem>;
+    fn parse(path: &str, bytes: &[u8]) -> Result<Self>;
 
     /// Returns the value that admits only the valid entries of a broken file. An unreadable file has no `bytes`.
     /// Returns `None` if the file admits nobody but identifies the sidecar, so that it keeps its previous value.
@@ -65,23 +67,23 @@ pub struct WatchedFile<T>(WatchedFiles<T, [u8; 32]>);
 
 impl<T: FileContent> WatchedFile<T> {
     /// Loads the file, which must be valid.
-    pub fn load(path: &str) -> Result<Self, Problem> {
+    pub fn load(path: &str) -> Result<Self> {
         let bytes = read(path, T::MAX_BYTES)?;
         let value = T::parse(path, &bytes)?;
         Ok(Self(WatchedFiles::new(vec![path.to_owned()], value, sha256_digest(&bytes))))
     }
 
     pub fn path(&self) -> &str {
-        &self.0.paths()[0]
+        &self.0.paths[0]
     }
 
     pub fn current(&self) -> Guard<Arc<T>> {
-        self.0.value().load()
+        self.0.value.load()
     }
 
     /// Polls the file, and returns the new value or the reason that it is broken. Returns `None`
     /// if the file is unchanged or still being written.
-    pub fn refresh(&self) -> Option<Result<Arc<T>, Problem>> {
+    pub fn refresh(&self) -> Option<Result<Arc<T>>> {
         let path = self.path();
         let read = || read_with_display_name(|path| path, path, T::MAX_BYTES);
         let salvage = |bytes: Option<&Vec<u8>>| T::salvage(bytes.map(Vec::as_slice).unwrap_or_default());
@@ -90,10 +92,7 @@ impl<T: FileContent> WatchedFile<T> {
 }
 
 /// Returns the number and trimmed text of each line that is neither empty nor a comment.
-pub fn entry_lines<'a>(
-    path: &str,
-    bytes: &'a [u8],
-) -> impl Iterator<Item = Result<(usize, &'a str), Problem>> {
+pub fn entry_lines<'a>(path: &str, bytes: &'a [u8]) -> impl Iterator<Item = Result<(usize, &'a str)>> {
     let lines = (1..).zip(bytes.split(|byte| *byte == b'\n')).map(move |(number, line)| {
         let not_utf8 = |_| Problem::new(format!("line {number} of {path} is not UTF-8"), "save it as UTF-8");
         Ok((number, str::from_utf8(line).map_err(not_utf8)?.trim()))
@@ -105,16 +104,12 @@ pub fn entry_lines<'a>(
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// Reads a file of at most `max_bytes` and strips any byte order mark.
-pub fn read(path: &str, max_bytes: u64) -> Result<Vec<u8>, Problem> {
+pub fn read(path: &str, max_bytes: u64) -> Result<Vec<u8>> {
     read_with_display_name(redact_path, path, max_bytes)
 }
 
 /// Like [`read`], but `display_name` determines how the path appears in errors.
-fn read_with_display_name(
-    display_name: fn(&str) -> &str,
-    path: &str,
-    max_bytes: u64,
-) -> Result<Vec<u8>, Problem> {
+fn read_with_display_name(display_name: fn(&str) -> &str, path: &str, max_bytes: u64) -> Result<Vec<u8>> {
     match read_limited(path.as_ref(), max_bytes) {
         Err(error) => {
             let message = format!("{} cannot be read: {error}", display_name(path));
@@ -213,7 +208,7 @@ mod tests {
     impl FileContent for Number {
         const MAX_BYTES: u64 = 8;
 
-        fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem> {
+        fn parse(path: &str, bytes: &[u8]) -> Result<Self> {
             let number = std::str::from_utf8(bytes).ok().and_then(|text| text.trim().parse().ok());
             number.map(Self).ok_or_else(|| Problem::new(format!("{path} has no number"), "write one"))
         }
@@ -295,7 +290,7 @@ mod tests {
         for _ in 0..2 * POLLS_UNTIL_BROKEN {
             assert!(files.refresh(read, |number| *number, |number| Ok(*number), |_| Some(0)).is_none());
         }
-        assert_eq!(**files.value().load(), 1);
+        assert_eq!(**files.value.load(), 1);
     }
 
     #[test]

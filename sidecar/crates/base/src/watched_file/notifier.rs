@@ -67,9 +67,7 @@ fn add_watches(inotify: &File, path: &Path) -> io::Result<()> {
     let mut seen = HashSet::new();
     while let Some(component) = pending.pop() {
         let Some(parent) = component.parent().filter(|_| seen.insert(component.clone())) else { continue };
-        if seen.len() > MAX_COMPONENTS {
-            return Err(Errno::LOOP.into());
-        }
+        (seen.len() <= MAX_COMPONENTS).ok_or(Errno::LOOP)?;
         if !watch_if_present(&component, REPLACED | WatchFlags::DONT_FOLLOW)? {
             watch_if_present(parent, ENTRY_ADDED)?;
         }

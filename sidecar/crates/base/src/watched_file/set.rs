@@ -1,12 +1,12 @@
 //! A value that is built from a set of files and rebuilt when their contents change.
 
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, LazyLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use super::{FileVersion, StableReader, monitor::versions_of, stable::is_open_for_writing};
-use crate::{housekeeping::record_activity, problem::Problem};
+use crate::{housekeeping::record_activity, problem::Problem, weak_map::WeakList};
 
 /// Files count as broken once this many polls have found them invalid or unreadable. Until then, a script may be
 /// about to fill or recreate them, or to replace the rest of the set.
@@ -16,7 +16,7 @@ pub const POLLS_UNTIL_BROKEN: u8 = 5;
 const MAX_POLLS_FOR_WRITER: u8 = 30;
 
 /// The errors of failed reloads. Each ends when its files are valid again, or no longer in use.
-static RELOAD_FAILURES: Mutex<Vec<Weak<ReloadFailure>>> = Mutex::new(Vec::new());
+static RELOAD_FAILURES: WeakList<ReloadFailure> = WeakList::new();
 
 /// Every [`PendingChange`] holds a reference to this.
 static PENDING_CHANGES: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
@@ -31,7 +31,7 @@ pub struct ReloadFailure {
 
 /// Returns the failures of all watched files in this process, with one for each path.
 pub fn reload_failures() -> Vec<Arc<ReloadFailure>> {
-    let mut failures: Vec<_> = RELOAD_FAILURES.lock().iter().filter_map(Weak::upgrade).collect();
+    let mut failures = RELOAD_FAILURES.live_values();
     failures.sort_by(|a, b| a.path.cmp(&b.path));
     failures.dedup_by(|a, b| a.path == b.path);
     failures
@@ -45,8 +45,8 @@ pub(super) fn has_pending_changes() -> bool {
 /// A set of files and the value that was built from them. `F` is the fingerprint of their contents.
 #[derive(Debug)]
 pub struct WatchedFiles<T, F> {
-    paths: Vec<String>,
-    value: ArcSwap<T>,
+    pub paths: Vec<String>,
+    pub value: ArcSwap<T>,
     state: Mutex<ReloadState<F>>,
 }
 
@@ -82,14 +82,6 @@ impl<T, F: Copy + Eq> WatchedFiles<T, F> {
         // The next tick starts to watch the files.
         record_activity();
         Self { paths, value: ArcSwap::from_pointee(value), state: Mutex::new(state) }
-    }
-
-    pub fn paths(&self) -> &[String] {
-        &self.paths
-    }
-
-    pub fn value(&self) -> &ArcSwap<T> {
-        &self.value
     }
 
     /// Polls the files, and returns the new value or the reason that they are broken. Returns `None` if there is
@@ -162,8 +154,6 @@ impl PendingChange {
 
 fn register_failure(failure: ReloadFailure) -> Arc<ReloadFailure> {
     let failure = Arc::new(failure);
-    let mut failures = RELOAD_FAILURES.lock();
-    failures.retain(|failure| failure.strong_count() > 0);
-    failures.push(Arc::downgrade(&failure));
+    RELOAD_FAILURES.push(&failure);
     failure
 }

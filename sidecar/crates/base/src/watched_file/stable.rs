@@ -73,9 +73,7 @@ impl StableReader {
 
 impl FileVersion {
     pub fn from_metadata(metadata: &Metadata) -> io::Result<Self> {
-        if !metadata.is_file() {
-            return Err(io::Error::other("not a regular file"));
-        }
+        metadata.is_file().ok_or_else(|| io::Error::other("not a regular file"))?;
         Ok(Self::new(metadata))
     }
 

@@ -40,6 +40,7 @@ static NEXT_BACKEND_ID: AtomicU64 = AtomicU64::new(1);
 const IDLE_CONNECTION_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One backend of a site. `D` holds the protocol-specific metrics.
+#[derive(getset::CopyGetters)]
 pub struct Backend<D> {
     /// Unique ID. Never reused, even if the same address is removed and added again.
     pub id: u64,
@@ -50,6 +51,7 @@ pub struct Backend<D> {
     /// Other addresses of the same server.
     pub alternate_addresses: Option<Arc<[Address]>>,
     /// Whether the backend is on this host or in this pod, and so could be one of this process's listeners.
+    #[getset(get_copy = "pub")]
     is_on_this_host: bool,
     /// The host name that resolved to this address, if any.
     pub host: Option<Arc<str>>,
@@ -86,7 +88,7 @@ pub struct Backend<D> {
     pub(super) latency: LatencyEstimate,
     pub(super) answers: Answers,
     shared: Arc<SharedBalancerState>,
-    /// The configured weight, for metrics.
+    /// The configured weight.
     weight: AtomicU32,
     ejected: AtomicBool,
     ejection_count: AtomicU64,
@@ -98,7 +100,13 @@ pub struct Backend<D> {
 struct SlotWaiterGuard<'a, D>(&'a Backend<D>);
 
 /// Counts a request as in flight until dropped.
-pub struct InFlightGuard<D>(Arc<Backend<D>>);
+#[derive(getset::Getters)]
+pub struct InFlightGuard<D> {
+    #[getset(get = "pub")]
+    backend: Arc<Backend<D>>,
+    /// Set while the request awaits its response head, or lingers.
+    period: Option<u32>,
+}
 
 /// Counts a connection as pending. Dropping it releases the slot.
 pub struct PendingConnectionGuard<D>(OpenConnectionGuard<D>);
@@ -197,11 +205,6 @@ impl<D> Backend<D> {
         ConnectTarget { hops: self.is_on_this_host.then_some(hops), ..self.target(protocol) }
     }
 
-    /// Returns `true` if the backend could be one of this process's listeners.
-    pub fn is_on_this_host(&self) -> bool {
-        self.is_on_this_host
-    }
-
     /// Returns the listener in `hops` that this backend points to, if any.
     pub fn find_target_listener_in_hops<'a>(&self, hops: &'a HopChain) -> Option<&'a ListenerEndpoint> {
         let mut addresses = std::iter::once(&self.address)
@@ -223,7 +226,7 @@ impl<D> Backend<D> {
     /// Counts a request as in flight until the returned guard is dropped.
     pub fn start_request(self: &Arc<Self>) -> InFlightGuard<D> {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlightGuard(Arc::clone(self))
+        InFlightGuard { backend: Arc::clone(self), period: Some(self.answers.lingering.add(false)) }
     }
 
     /// Records the outcome of one attempt, without locking. `latency` is the time until the response headers
@@ -256,7 +259,10 @@ impl<D> Backend<D> {
             }
             AttemptOutcome::ConnectFailed => self.record_connect_failure(),
             AttemptOutcome::ConnectionLost | AttemptOutcome::TimedOut => self.trigger_check(),
-            AttemptOutcome::ServerError | AttemptOutcome::Unavailable | AttemptOutcome::Throttled => {}
+            AttemptOutcome::Unavailable | AttemptOutcome::Throttled => {
+                self.answers.rejected_at.store(self.in_flight(), Ordering::Relaxed);
+            }
+            AttemptOutcome::ServerError => {}
         }
         if outcome != AttemptOutcome::Throttled {
             self.shared.report_failure_streak(
@@ -468,14 +474,19 @@ fn is_on_this_host(address: &Address) -> bool {
 }
 
 impl<D> InFlightGuard<D> {
-    pub fn backend(&self) -> &Arc<Backend<D>> {
-        &self.0
+    /// Records that the response head has arrived. A body of known length is work until it ends, and a stream is not.
+    #[inline]
+    pub fn record_head(&mut self, is_stream: bool) {
+        let lingering = &self.backend.answers.lingering;
+        self.period.inspect(|&period| lingering.remove(period));
+        self.period = is_stream.then(|| lingering.add(true));
     }
 }
 
 impl<D> Drop for InFlightGuard<D> {
     fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.record_head(false);
+        self.backend.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -10,11 +10,14 @@ use crate::probe::ProbeError;
 const REFUSAL_FIX: &str = "start the server, or correct the port (for a Service, its targetPort)";
 
 /// The cause of a problem, and its fix. Anyone may read it, so it has nothing from a client's request.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_ctor::ctor)]
 pub struct Cause {
     pub code: Code,
+    #[ctor(into)]
     pub message: Cow<'static, str>,
+    #[ctor(into)]
     pub fix: Cow<'static, str>,
+    #[ctor(default)]
     pub(super) explained_by: Option<OwnFault>,
 }
 
@@ -27,10 +30,6 @@ pub(super) struct CheckFailure {
 }
 
 impl Cause {
-    pub fn new(code: Code, message: impl Into<Cow<'static, str>>, fix: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, message: message.into(), fix: fix.into(), explained_by: None }
-    }
-
     /// Marks a cause that holds only unless the sidecar itself has `fault`.
     pub fn unless(self, fault: OwnFault) -> Self {
         Self { explained_by: Some(fault), ..self }

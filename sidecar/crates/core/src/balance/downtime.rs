@@ -6,28 +6,22 @@ use std::{
 };
 
 /// Downtime counters in milliseconds. Timestamps are relative to `origin`.
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub(super) struct Downtime {
     origin: Instant,
     /// Total duration of all finished outages.
+    #[ctor(default)]
     total_ms: AtomicU64,
+    #[ctor(default)]
     last_outage_ms: AtomicU64,
     /// Start of the current outage, or [`NO_CURRENT_OUTAGE`].
+    #[ctor(expr(AtomicU64::new(NO_CURRENT_OUTAGE)))]
     down_since_ms: AtomicU64,
 }
 
 const NO_CURRENT_OUTAGE: u64 = u64::MAX;
 
 impl Downtime {
-    pub(super) fn new(now: Instant) -> Self {
-        Self {
-            origin: now,
-            total_ms: AtomicU64::new(0),
-            last_outage_ms: AtomicU64::new(0),
-            down_since_ms: AtomicU64::new(NO_CURRENT_OUTAGE),
-        }
-    }
-
     /// Records whether the backend is down as of `now`. Repeating the current state has no effect.
     pub(super) fn set_down(&self, down: bool, now: Instant) {
         let since = self.down_since_ms.load(Ordering::Relaxed);

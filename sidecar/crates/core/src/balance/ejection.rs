@@ -77,8 +77,9 @@ impl EjectionConfig {
 }
 
 /// A backend's current ejection and its ejection history.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, getset::CopyGetters)]
 pub(super) struct EjectionState {
+    #[getset(get_copy = "pub(super)")]
     ejected_until: Option<Instant>,
     /// Multiplier of the base ejection time for the current or most recent ejection.
     ejection_time_multiplier: u32,
@@ -86,10 +87,6 @@ pub(super) struct EjectionState {
 }
 
 impl EjectionState {
-    pub(super) fn ejected_until(&self) -> Option<Instant> {
-        self.ejected_until
-    }
-
     pub(super) fn is_ejected(&self) -> bool {
         self.ejected_until.is_some()
     }

@@ -40,10 +40,13 @@ pub(super) struct HealthThresholds {
 }
 
 /// A backend's health status, and the count of consecutive check results that would change it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_ctor::ctor, getset::CopyGetters)]
 pub(super) struct HealthTracker {
+    /// Starts as `Unknown` or `Pending` for a new backend.
+    #[getset(get_copy = "pub(super)")]
     status: HealthStatus,
     /// Number of consecutive failed checks while the backend is up, or passed checks while it is down.
+    #[ctor(default)]
     consecutive_opposite_results: u32,
 }
 
@@ -97,15 +100,6 @@ impl From<InitialHealth> for HealthStatus {
 }
 
 impl HealthTracker {
-    /// Creates a tracker that starts at `status`, which is `Unknown` or `Pending` for a new backend.
-    pub(super) fn new(status: HealthStatus) -> Self {
-        Self { status, consecutive_opposite_results: 0 }
-    }
-
-    pub(super) fn status(&self) -> HealthStatus {
-        self.status
-    }
-
     /// Returns `true` if the backend is up and its latest check did not fail.
     pub(super) fn is_up_without_failures(&self) -> bool {
         self.status == HealthStatus::Up && self.consecutive_opposite_results == 0

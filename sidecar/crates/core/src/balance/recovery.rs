@@ -80,7 +80,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn canceled_waiters_release_their_slots() {
         let recovery = RecoveryWaiters::default();
-        let mut picker = BackendPicker::<()>::empty();
+        let mut picker = BackendPicker::<()>::default();
         assert_eq!(
             recovery.wait_for_backend(&picker, || true).now_or_never(),
             Some(false),

@@ -16,7 +16,7 @@ use super::{
 };
 
 /// All settings that determine which backend gets a request, apart from the backends themselves.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, getset::WithSetters)]
 pub struct BalancerConfig {
     pub(super) algorithm: LbAlgorithm,
     /// The lowercase name of the header whose value is hashed.
@@ -34,6 +34,7 @@ pub struct BalancerConfig {
     pub(super) has_site_routes: bool,
     /// The version of the listener's routes that belongs to this configuration. It lets a request use routes
     /// and sites from the same configuration during a reload.
+    #[getset(set_with = "pub")]
     pub(super) route_generation: u64,
     /// Whether any requests use failover order instead of being routed to a specific site.
     pub(super) uses_failover: bool,
@@ -83,10 +84,6 @@ impl BalancerConfig {
     /// Sets the version of the listener's routes that belongs to this configuration, so that a request can
     /// use matching routes and sites during a reload.
     #[must_use]
-    pub fn with_route_generation(self, route_generation: u64) -> Self {
-        Self { route_generation, ..self }
-    }
-
     /// Returns `true` if backends are picked by a hash of the client's address.
     pub(super) fn hashes_source_ip(&self) -> bool {
         self.algorithm == LbAlgorithm::RingHash && self.hash_header.is_none() && !self.hashes_path

@@ -29,11 +29,12 @@ pub struct BackendSet {
 }
 
 /// A handle for asking a discovery source to refresh because none of its backends can be reached.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_ctor::ctor)]
 pub struct SourceHandle {
     /// The [host name](Endpoint::host) of the source's endpoints.
     pub host: Arc<str>,
     /// The number of [`UnreachableGuard`]s.
+    #[ctor(expr(watch::Sender::new(0)))]
     unreachable_report_count: watch::Sender<usize>,
 }
 
@@ -42,37 +43,52 @@ pub struct SourceHandle {
 pub(crate) struct UnreachableGuard(watch::Sender<usize>);
 
 /// A discovered address that can receive traffic.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_ctor::ctor)]
 pub struct Endpoint {
+    #[ctor(into)]
     pub address: Address,
     /// Other addresses of the same server, to try if the primary one does not respond.
+    #[ctor(default)]
     pub alternate_addresses: Option<Arc<[Address]>>,
     /// Terminating but still serving. Receives traffic only while the set has no other live backend.
+    #[ctor(default)]
     pub terminating: bool,
     /// The source's host name, which TLS verifies against the backend's certificate. `None` for static
     /// addresses.
+    #[ctor(default)]
     pub host: Option<Arc<str>>,
     /// The weight relative to the other endpoints in the set. An endpoint with weight 0 gets no new requests.
+    #[ctor(expr(1))]
     pub weight: u32,
     /// Whether the endpoint's node is in this sidecar's zone.
+    #[ctor(expr(Proximity::Unknown))]
     pub zone_proximity: Proximity,
     /// The name of the endpoint's zone, for the key-value store's API.
+    #[ctor(default)]
     pub zone_name: Option<Arc<str>>,
     /// Whether the Service's zone hints assign the endpoint to this sidecar's zone.
+    #[ctor(expr(Proximity::Unknown))]
     pub zone_hint: Proximity,
     /// Whether the Service's node hints assign the endpoint to this sidecar's node.
+    #[ctor(expr(Proximity::Unknown))]
     pub node_hint: Proximity,
     /// Whether the address is a Service's cluster IP. A cluster IP exposes only the Service's ports, not the
     /// pods' other ports.
+    #[ctor(default)]
     pub is_cluster_ip: bool,
     /// The name of the pod that has this address, for display.
+    #[ctor(default)]
     pub pod_name: Option<Arc<str>>,
     /// The UID of that pod, which tells it from an earlier pod with the same address.
+    #[ctor(default)]
     pub pod_uid: Option<Arc<str>>,
     /// The pod's own conditions, which differ from the endpoint's in a Service that publishes unready addresses.
+    #[ctor(default)]
     pub is_pod_ready: bool,
+    #[ctor(default)]
     pub is_pod_terminating: bool,
     /// The Service that the endpoint belongs to, as `NAMESPACE/NAME`.
+    #[ctor(default)]
     pub service: Option<Arc<str>>,
 }
 
@@ -93,10 +109,6 @@ impl BackendSet {
 }
 
 impl SourceHandle {
-    pub fn new(host: Arc<str>) -> Self {
-        Self { host, unreachable_report_count: watch::Sender::new(0) }
-    }
-
     /// Waits until some listener cannot reach any of the source's backends.
     pub(crate) async fn wait_until_backends_unreachable(&self) {
         // This cannot fail, because `self` holds a sender.
@@ -124,27 +136,6 @@ impl PartialEq for SourceHandle {
 impl Eq for SourceHandle {}
 
 impl Endpoint {
-    /// Creates a ready endpoint with weight 1, no host name and an unknown location.
-    pub fn new(address: impl Into<Address>) -> Self {
-        Self {
-            address: address.into(),
-            alternate_addresses: None,
-            terminating: false,
-            host: None,
-            weight: 1,
-            zone_proximity: Proximity::Unknown,
-            zone_name: None,
-            zone_hint: Proximity::Unknown,
-            node_hint: Proximity::Unknown,
-            is_cluster_ip: false,
-            pod_name: None,
-            pod_uid: None,
-            is_pod_ready: false,
-            is_pod_terminating: false,
-            service: None,
-        }
-    }
-
     /// Returns the endpoint as the target of a mesh tunnel, or `None` for a Unix socket, or a loopback address
     /// that belongs to no Service.
     pub(super) fn tunnel_target(&self) -> Option<TunnelTarget> {

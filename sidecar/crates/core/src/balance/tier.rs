@@ -3,10 +3,10 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{method::LbAlgorithm, ring::HashRing};
+use super::{feedback::Answers, method::LbAlgorithm, ring::HashRing};
 
-/// Maximum number of weighted random draws before falling back to a linear scan for an eligible backend.
-const MAX_RANDOM_DRAWS: usize = 4;
+/// Maximum number of draws for an eligible backend. A pick then falls back to a linear scan.
+pub(super) const MAX_RANDOM_DRAWS: usize = 4;
 
 /// The number of distinct values of a random fraction.
 const FRACTION_STEPS: usize = 1 << 30;
@@ -45,8 +45,8 @@ pub(super) struct PickContext<'a, E, L, R> {
     pub(super) load: L,
     /// Returns a backend's latency estimate, which is at least 1.
     pub(super) latency: &'a dyn Fn(usize) -> u64,
-    /// Returns `true` for a backend whose low load must not win it more than its share.
-    pub(super) is_suspect: &'a dyn Fn(usize) -> bool,
+    /// Returns what has been learned about a backend.
+    pub(super) answers: &'a dyn Fn(usize) -> &'a Answers,
     /// Returns a random number below its argument.
     pub(super) random: R,
 }
@@ -70,7 +70,7 @@ impl Tier {
         Some(Self { members, cumulative_weights, ring })
     }
 
-    pub(super) fn backends(&self) -> impl Iterator<Item = usize> {
+    pub(super) fn backends(&self) -> impl ExactSizeIterator<Item = usize> + Clone {
         self.members.iter().map(|member| member.backend_index)
     }
 
@@ -128,19 +128,23 @@ impl Tier {
         context: &mut PickContext<'_, E, L, R>,
     ) -> Option<usize> {
         let first = self.pick_random(context)?;
-        let second = self.pick_other(first, context);
-        let Some(second) = second.filter(|&second| !(context.is_suspect)(self.members[second].backend_index))
-        else {
-            return Some(first);
-        };
+        let Some(second) = self.pick_other(first, context) else { return Some(first) };
+        let answers = |position: usize| (context.answers)(self.members[position].backend_index);
+        let handicap = answers(second).handicap();
         let load = |position: usize| (context.load)(self.members[position].backend_index);
         let latency = |position: usize| match context.algorithm {
             LbAlgorithm::PeakEwma => (context.latency)(self.members[position].backend_index),
             _ => 1,
         };
         if self.members[first].weight == self.members[second].weight {
-            let cost = |position| latency(position).saturating_mul(load(position) + 1);
-            return Some(if cost(first) <= cost(second) { first } else { second });
+            let cost = |position| match context.algorithm {
+                LbAlgorithm::Adaptive => (load(position) + 1) as f32 - answers(position).lingering.discount(),
+                _ => latency(position).saturating_mul(load(position) + 1) as f32,
+            };
+            return Some(if cost(first) <= cost(second) * handicap { first } else { second });
+        }
+        if handicap > 1.0 && (context.random)(FRACTION_STEPS) as f32 * handicap > FRACTION_STEPS as f32 {
+            return Some(first);
         }
         let pair = [first, second]
             .map(|position| (position, f64::from(self.members[position].weight) / latency(position) as f64));
@@ -313,6 +317,7 @@ mod tests {
     ) -> Vec<u64> {
         let tier = tier(weights, algorithm);
         let counter = AtomicUsize::new(0);
+        let answers = Answers::default();
         let mut random = fastrand::Rng::with_seed(7);
         let mut hits = vec![0; weights.len()];
         for key in 0..count {
@@ -323,7 +328,7 @@ mod tests {
                 eligible: &eligible,
                 load: &load,
                 latency: &|_| 1,
-                is_suspect: &|_| false,
+                answers: &|_| &answers,
                 random: |below| random.usize(..below),
             });
             if let Some(picked) = picked {
@@ -366,6 +371,7 @@ mod tests {
             let tier = tier(&[3, 1, 1], algorithm);
             let counter = AtomicUsize::new(0);
             let mut random = fastrand::Rng::with_seed(3);
+            let answers = Answers::default();
             let mut in_flight = [0u64; 3];
             for _ in 0..500 {
                 let picked = tier.pick(&mut PickContext {
@@ -375,7 +381,7 @@ mod tests {
                     eligible: |_| true,
                     load: |index: usize| in_flight[index],
                     latency: &|_| 1,
-                    is_suspect: &|_| false,
+                    answers: &|_| &answers,
                     random: |below| random.usize(..below),
                 });
                 in_flight[picked.unwrap()] += 1;

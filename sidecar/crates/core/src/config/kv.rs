@@ -18,7 +18,7 @@ pub enum KvSocketRole {
 /// A listening socket of the key-value store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KvSocket {
-    role: KvSocketRole,
+    pub role: KvSocketRole,
     listen_address: ListenAddress,
     port: u16,
 }
@@ -39,10 +39,6 @@ impl KvSocket {
             port,
         });
         std::iter::once(clients).chain(redis).chain(peers)
-    }
-
-    pub fn role(&self) -> KvSocketRole {
-        self.role
     }
 
     /// Returns the name used in logs.

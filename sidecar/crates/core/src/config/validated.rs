@@ -25,12 +25,17 @@ use sidecar_net::{ListenerEndpoint, wildcard_address};
 use super::{KvSocket, unknown_fields::BlockedParts};
 
 /// A configuration that passed validation. Only [`load`](super::load) constructs one.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, getset::CopyGetters, getset::Getters)]
 pub struct RuntimeConfig {
     policy: Option<PolicyReference>,
+    #[getset(get_copy = "pub")]
     drain_timeout: Duration,
     pub(super) identity: Option<Identity>,
+    /// Whether a configured feature cannot work without an identity.
+    #[getset(get_copy = "pub")]
     pub(super) needs_identity: bool,
+    /// The HTTP, TCP, UDP and key-value store listeners, in that order. Listeners of one kind are in file order.
+    #[getset(get = "pub")]
     pub(super) listeners: Vec<ValidatedListener>,
     pub(super) mesh: Option<Arc<Mesh>>,
     kv: Option<KvStore>,
@@ -109,24 +114,9 @@ impl RuntimeConfig {
         self.policy.as_ref()
     }
 
-    pub fn drain_timeout(&self) -> Duration {
-        self.drain_timeout
-    }
-
     /// Returns the settings for obtaining the sidecar's identity.
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
-    }
-
-    /// Returns `true` if a configured feature cannot work without an identity.
-    pub fn needs_identity(&self) -> bool {
-        self.needs_identity
-    }
-
-    /// Returns the HTTP, TCP, UDP and key-value store listeners, in that order. Listeners of one kind are in
-    /// file order.
-    pub fn listeners(&self) -> &[ValidatedListener] {
-        &self.listeners
     }
 
     /// Returns the HTTP, TCP and UDP listeners, each with a protocol-independent view that includes its

@@ -157,10 +157,7 @@ impl ListenerGraph {
                 return None;
             }
             let returning = returning.get_or_insert_with(|| {
-                self.indices
-                    .get(listener)
-                    .map(|listener| self.listeners_looping_to(*listener))
-                    .unwrap_or_default()
+                self.indices.get(listener).map_or_default(|listener| self.listeners_looping_to(*listener))
             });
             let leads_back = target.iter().find(|target| returning.contains(target));
             let leads_back = leads_back.map(|other| (other, "which loops back to this one"));

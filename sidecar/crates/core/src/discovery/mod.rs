@@ -44,15 +44,25 @@ use crate::{
 pub type BackendSetReceiver = watch::Receiver<Arc<BackendSet>>;
 
 /// Watches discovery sources on behalf of the sites that use them.
+#[derive(getset::WithSetters, derive_ctor::ctor, getset::Getters)]
 pub struct Discovery {
     cluster: Arc<Cluster>,
     resolver: Arc<dyn DnsResolver>,
     state: Arc<StateDir>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
+    /// The local node and zone, for topology-aware routing.
+    #[getset(set_with = "pub")]
+    #[ctor(default)]
+    #[getset(get = "pub")]
     locality: Locality,
+    #[ctor(default)]
     subscriptions: WeakMap<(SourceKey, SourceUser), SourceSubscription>,
+    #[ctor(default)]
     loop_filter: LoopFilter,
+    /// Carries the listeners' TCP connections to the Services of the mesh.
+    #[getset(set_with = "pub")]
+    #[ctor(default)]
     tunnels: Option<Arc<TunnelClient>>,
 }
 
@@ -88,36 +98,6 @@ struct SourceSubscription {
 }
 
 impl Discovery {
-    pub fn new(
-        cluster: Arc<Cluster>,
-        resolver: Arc<dyn DnsResolver>,
-        state: Arc<StateDir>,
-        tasks: TaskTracker,
-        stop: CancellationToken,
-    ) -> Self {
-        Self {
-            cluster,
-            resolver,
-            state,
-            tasks,
-            shutdown: stop,
-            locality: Locality::default(),
-            subscriptions: WeakMap::default(),
-            loop_filter: LoopFilter::default(),
-            tunnels: None,
-        }
-    }
-
-    /// Sets the local node and zone, for topology-aware routing.
-    pub fn with_locality(self, locality: Locality) -> Self {
-        Self { locality, ..self }
-    }
-
-    /// Makes the listeners' TCP connections reach the Services of the mesh through `tunnels`.
-    pub fn with_tunnels(self, tunnels: Option<Arc<TunnelClient>>) -> Self {
-        Self { tunnels, ..self }
-    }
-
     /// Like [`subscribe`](Self::subscribe), but omits backends that would loop back to `listener`.
     pub fn subscribe_for_listener(
         &mut self,

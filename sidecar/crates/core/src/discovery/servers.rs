@@ -8,6 +8,7 @@ use std::{
 
 use crds::config::{DnsBackend, DnsRecordType};
 use futures::{StreamExt, future::BoxFuture, stream};
+use itertools::Itertools;
 use sidecar_net::dns::{DnsAnswer, DnsResolver, LookupError, SrvRecord};
 
 use crate::balance::Endpoint;
@@ -147,10 +148,7 @@ impl EndpointResolver {
 /// Returns the IP addresses of the endpoints, sorted and deduplicated.
 fn unique_ips(endpoints: &[Endpoint]) -> Vec<IpAddr> {
     let all = endpoints.iter().flat_map(Endpoint::addresses);
-    let mut all: Vec<_> = all.filter_map(|address| Some(address.ip()?.ip())).collect();
-    all.sort_unstable();
-    all.dedup();
-    all
+    all.filter_map(|address| Some(address.ip()?.ip())).sorted_unstable().dedup().collect()
 }
 
 /// Scales an SRV weight to at most [`MAX_SRV_WEIGHT`]. Weight 0 becomes 1, because RFC 2782 says that such a

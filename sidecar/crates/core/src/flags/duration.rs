@@ -23,9 +23,7 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
 pub fn parse_unlimited(text: &str) -> Result<Duration, DurationError> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     let mut total = 0.0;
-    if rest.is_empty() {
-        return Err(DurationError::Syntax);
-    }
+    (!rest.is_empty()).ok_or(DurationError::Syntax)?;
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(rest.len());
         let (number, tail) = rest.split_at(digits);

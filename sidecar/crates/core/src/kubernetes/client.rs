@@ -44,9 +44,7 @@ pub(super) fn connect(config: Config) -> Result<Client, ClusterError> {
 }
 
 fn connect_with_dns(dns: Arc<dyn DnsResolver>, config: Config) -> Result<Client, ClusterError> {
-    if config.proxy_url.is_some() {
-        return Err(ClusterError::ProxyUnsupported);
-    }
+    config.proxy_url.is_none().ok_or(ClusterError::ProxyUnsupported)?;
     let name = config
         .tls_server_name
         .clone()

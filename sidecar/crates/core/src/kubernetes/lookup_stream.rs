@@ -137,9 +137,10 @@ async fn exchange(
     let client = http_client(tls);
     let receive = async {
         let response = timeout(OPEN_TIMEOUT, client.request(request)).await??;
-        if !response.status().is_success() {
-            return Err(format!("the operator returned {}", response.status()).into());
-        }
+        response
+            .status()
+            .is_success()
+            .ok_or_else(|| format!("the operator returned {}", response.status()))?;
         let mut body = response.into_body().into_data_stream();
         let mut reader = AnswerReader::default();
         while let Some(chunk) = body.next().await {

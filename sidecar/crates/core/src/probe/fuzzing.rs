@@ -33,10 +33,7 @@ fn exchange(session: &mut impl ProbeSession, bytes: &[u8], chunk_size: usize) ->
                 sent += 1;
                 assert!(sent <= bytes.len(), "the session keeps sending without input");
             }
-            SessionStep::Read => match chunks.next() {
-                Some(chunk) => received.extend_from_slice(chunk),
-                None => return Err("end of input".to_owned()),
-            },
+            SessionStep::Read => received.extend_from_slice(chunks.next().ok_or("end of input")?),
         }
     }
 }

@@ -11,7 +11,7 @@ use prost::Message;
 use sidecar_net::{Stream, remote::describe_hyper_error};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{ProbeError, USER_AGENT};
+use super::{ProbeError, Result, USER_AGENT};
 
 const HEALTH_CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
 const CONTENT_TYPE: &str = "application/grpc";
@@ -52,7 +52,7 @@ pub enum GrpcProbeError {
 }
 
 impl GrpcProbe {
-    pub(super) async fn run(&self, stream: Stream, host: &str) -> Result<StatusCode, ProbeError> {
+    pub(super) async fn run(&self, stream: Stream, host: &str) -> Result<StatusCode> {
         let scheme = if stream.is_tls() { "https" } else { "http" };
         let host = self.host.as_deref().unwrap_or(host);
         let request = Request::post(format!("{scheme}://{host}{HEALTH_CHECK_PATH}"))

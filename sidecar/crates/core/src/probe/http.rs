@@ -9,7 +9,7 @@ use sidecar_net::{
 };
 use url::{Position, Url};
 
-use super::ProbeError;
+use super::{ProbeError, Result};
 
 /// The `User-Agent` of health-check requests.
 pub const USER_AGENT: &str = concat!("sidecar/", env!("CARGO_PKG_VERSION"));
@@ -29,11 +29,11 @@ pub struct HttpProbe {
 
 impl HttpProbe {
     /// Runs the check. `connect` opens a new connection for each request.
-    pub(super) async fn run<C: Future<Output = Result<(Stream, NegotiatedProtocol), ProbeError>>>(
+    pub(super) async fn run<C: Future<Output = Result<(Stream, NegotiatedProtocol)>>>(
         &self,
         connect: impl Fn() -> C,
         target: ConnectTarget<'_>,
-    ) -> Result<StatusCode, ProbeError> {
+    ) -> Result<StatusCode> {
         let dns_host = || {
             target.host.filter(|_| self.host_defaults_to_dns_name).map(|name| host_with_port(name, target))
         };
@@ -61,7 +61,7 @@ impl HttpProbe {
         version: NegotiatedProtocol,
         host: &str,
         path: &str,
-    ) -> Result<Response<ResponseBody>, ProbeError> {
+    ) -> Result<Response<ResponseBody>> {
         let request = Request::get(path).header(header::USER_AGENT, USER_AGENT);
         let request = match version {
             NegotiatedProtocol::Http1 => {
@@ -78,7 +78,7 @@ impl HttpProbe {
         result.map_err(|source| ProbeError::Http { path: path.to_owned(), source })
     }
 
-    fn validate_status(&self, status: StatusCode) -> Result<StatusCode, ProbeError> {
+    fn validate_status(&self, status: StatusCode) -> Result<StatusCode> {
         if self.expected_statuses.iter().any(|range| range.contains(status.as_u16())) {
             return Ok(status);
         }

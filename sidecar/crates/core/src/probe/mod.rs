@@ -109,6 +109,8 @@ pub enum ProbeError {
     TooManyRedirects(String),
 }
 
+type Result<T, E = ProbeError> = std::result::Result<T, E>;
+
 impl ProbeError {
     fn wrong_role(actual: &'static str, expected: &'static str) -> Self {
         Self::WrongRole { actual, expected }
@@ -165,7 +167,7 @@ impl Probe {
         protocol: Option<BackendProtocol>,
         preface: &[u8],
         time_limit: Duration,
-    ) -> Result<Option<StatusCode>, ProbeError> {
+    ) -> Result<Option<StatusCode>> {
         let run = self.check_inner(target, protocol, preface, time_limit);
         timeout(time_limit, run).await.map_err(|_| ProbeError::TimedOut(time_limit))?
     }
@@ -176,7 +178,7 @@ impl Probe {
         protocol: Option<BackendProtocol>,
         preface: &[u8],
         time_limit: Duration,
-    ) -> Result<Option<StatusCode>, ProbeError> {
+    ) -> Result<Option<StatusCode>> {
         if let Self::Udp(udp) = self {
             return udp.run(target.address, time_limit).await.map(|()| None);
         }

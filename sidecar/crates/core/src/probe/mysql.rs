@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use crds::config::MysqlCheck;
 
 use super::{
-    ProbeError,
+    Result,
     session::{ProbeSession, SessionStep, sanitize_message},
 };
 
@@ -53,11 +53,11 @@ pub(super) struct MysqlSession<'a> {
 
 impl ProbeSession for MysqlSession<'_> {
     /// Returns an empty message, because in MySQL the server speaks first.
-    fn opening_message(&mut self) -> Result<BytesMut, ProbeError> {
+    fn opening_message(&mut self) -> Result<BytesMut> {
         Ok(BytesMut::new())
     }
 
-    fn receive(&mut self, received: &mut BytesMut) -> Result<SessionStep, ProbeError> {
+    fn receive(&mut self, received: &mut BytesMut) -> Result<SessionStep> {
         let Some((sequence_id, body)) = decode_packet(received) else { return Ok(SessionStep::Read) };
         let greeted = self.packets_received > 0;
         self.packets_received += 1;
@@ -106,7 +106,7 @@ impl<'a> MysqlSession<'a> {
 
     /// Classifies an error packet. A server that rejects the user or the host, or requires TLS, is still
     /// healthy.
-    fn handle_error(&self, mut message: &[u8]) -> Result<SessionStep, ProbeError> {
+    fn handle_error(&self, mut message: &[u8]) -> Result<SessionStep> {
         const TOO_MANY_CONNECTIONS_CODES: [u16; 2] = [1040, 1203];
         const HOST_IS_BLOCKED: u16 = 1129;
         const SERVER_SHUTDOWN: u16 = 1053;

@@ -8,7 +8,7 @@ const MAX_PASSWORD_FILE_BYTES: u64 = 4 << 10;
 /// The password with which a health check logs in. Its `Debug` output is redacted.
 #[derive(derive_more::Debug)]
 #[debug("Password(***)")]
-pub struct Password(Vec<u8>);
+pub struct Password(pub(super) Vec<u8>);
 
 impl Password {
     /// Reads a password file, ignoring a trailing line break. Errors never contain the password.
@@ -35,10 +35,6 @@ impl Password {
     pub(super) fn new(text: &str) -> Self {
         Self(text.as_bytes().to_vec())
     }
-
-    pub(super) fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
 }
 
 #[cfg(test)]
@@ -57,7 +53,7 @@ mod tests {
         {
             std::fs::write(path, text).unwrap();
             match (Password::from_file(path), password) {
-                (Ok(read), Ok(expected)) => assert_eq!(read.as_bytes(), expected.as_bytes()),
+                (Ok(read), Ok(expected)) => assert_eq!(read.0, expected.as_bytes()),
                 (Err(error), Err(expected)) => {
                     assert!(
                         error.to_string().contains(expected) && error.to_string().contains("; "),

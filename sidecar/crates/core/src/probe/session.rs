@@ -4,7 +4,7 @@
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::ProbeError;
+use super::{ProbeError, Result};
 
 /// Maximum number of bytes buffered for an incomplete reply. Far more than a server sends at startup.
 pub(super) const MAX_REPLY_BYTES: usize = 64 << 10;
@@ -21,10 +21,10 @@ pub(super) enum SessionStep {
 /// The client side of a protocol, as far as a health check needs it.
 pub(super) trait ProbeSession {
     /// Returns the first message, which is empty if the server speaks first.
-    fn opening_message(&mut self) -> Result<BytesMut, ProbeError>;
+    fn opening_message(&mut self) -> Result<BytesMut>;
 
     /// Consumes complete messages from `received`. Called again after each send or read.
-    fn receive(&mut self, received: &mut BytesMut) -> Result<SessionStep, ProbeError>;
+    fn receive(&mut self, received: &mut BytesMut) -> Result<SessionStep>;
 
     /// Returns the message to send before disconnecting from a healthy server.
     fn closing_message(&self) -> BytesMut {
@@ -36,7 +36,7 @@ pub(super) trait ProbeSession {
 pub(super) async fn run<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     session: &mut impl ProbeSession,
-) -> Result<(), ProbeError> {
+) -> Result<()> {
     let mut message = session.opening_message()?;
     let mut received = BytesMut::with_capacity(1 << 10);
     loop {

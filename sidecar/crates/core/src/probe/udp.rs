@@ -12,7 +12,7 @@ use tokio::{
     time::{interval, timeout},
 };
 
-use super::ProbeError;
+use super::{ProbeError, Result};
 
 /// Number of times the datagram is sent, spread evenly over the timeout.
 const SEND_ATTEMPTS: u32 = 3;
@@ -29,13 +29,13 @@ pub struct UdpProbe {
 
 impl UdpProbe {
     /// Runs the check within `time_limit`.
-    pub(super) async fn run(&self, address: &Address, time_limit: Duration) -> Result<(), ProbeError> {
+    pub(super) async fn run(&self, address: &Address, time_limit: Duration) -> Result<()> {
         let address = address.ip().ok_or_else(|| ProbeError::Connect(io::ErrorKind::Unsupported.into()))?;
         let exchanged = timeout(time_limit, self.exchange(address, time_limit)).await;
         exchanged.map_err(|_| ProbeError::TimedOut(time_limit))?
     }
 
-    async fn exchange(&self, address: SocketAddr, time_limit: Duration) -> Result<(), ProbeError> {
+    async fn exchange(&self, address: SocketAddr, time_limit: Duration) -> Result<()> {
         let any: SocketAddr = match address {
             SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
             SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -43,12 +43,7 @@ impl UdpProbe {
         self.exchange_on(UdpSocket::bind(any).await.map_err(ProbeError::Connect)?, address, time_limit).await
     }
 
-    async fn exchange_on(
-        &self,
-        socket: UdpSocket,
-        address: SocketAddr,
-        time_limit: Duration,
-    ) -> Result<(), ProbeError> {
+    async fn exchange_on(&self, socket: UdpSocket, address: SocketAddr, time_limit: Duration) -> Result<()> {
         // A connected socket receives only from the peer, and reports ICMP errors.
         socket.connect(address).await.map_err(classify_io_error)?;
         let peer = socket.peer_addr().map_err(classify_io_error)?;
@@ -73,7 +68,7 @@ impl UdpProbe {
         }
     }
 
-    fn validate_reply(&self, reply: &[u8]) -> Result<(), ProbeError> {
+    fn validate_reply(&self, reply: &[u8]) -> Result<()> {
         if reply.starts_with(&self.expected_prefix) {
             return Ok(());
         }

@@ -12,6 +12,8 @@ use super::series::{self, Labels, MetricValue};
 use crate::balance::{Backend, HealthStatus};
 
 /// A per-backend counter or gauge. `D` holds the protocol-specific counters.
+#[derive(derive_ctor::ctor)]
+#[ctor(pub const new)]
 pub struct BackendMetric<D: 'static> {
     pub metric: &'static Metric,
     /// Reads the value. Returns `None` to omit the series.
@@ -132,9 +134,18 @@ macro_rules! health_metrics {
     }};
 }
 
+/// Exports a field of a backend's counters as the metric of that name in the caller's `descriptors` module.
+#[macro_export]
+macro_rules! backend_counter {
+    ($metric:ident, $field:ident) => {
+        BackendMetric::new(&descriptors::$metric, |backend| counter_value(&backend.metrics.$field))
+    };
+}
+
 impl<D> BackendMetric<D> {
-    pub const fn new(metric: &'static Metric, value: fn(&Backend<D>) -> Option<MetricValue>) -> Self {
-        Self { metric, value }
+    /// Exports the number of the backend's calls that are in flight.
+    pub const fn for_in_flight(metric: &'static Metric) -> Self {
+        Self::new(metric, |backend| Some(MetricValue::Count(backend.in_flight() as u64)))
     }
 }
 

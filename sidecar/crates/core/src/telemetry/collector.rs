@@ -1,16 +1,14 @@
 //! The Prometheus collector for all listeners of one protocol. A scrape includes at most one listener per
 //! name.
 
-use std::{
-    fmt,
-    sync::{Arc, Weak},
-};
+use std::{fmt, sync::Arc};
 
-use crds::{diagnosis::OutcomeCounts, metrics::Metric};
-use parking_lot::Mutex;
+use crds::metrics::Metric;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
+use sidecar_base::weak_map::WeakList;
 
 use super::series::{MetricValue, encode_family};
+use crate::balance::BackendPicker;
 
 /// The metrics of one listener.
 pub trait ListenerSeries: Sized + Send + Sync + 'static {
@@ -24,7 +22,7 @@ pub trait ListenerSeries: Sized + Send + Sync + 'static {
 #[derive(derive_more::Debug, educe::Educe)]
 #[educe(Default)]
 #[debug("ListenerCollector")]
-pub struct ListenerCollector<L>(Mutex<Vec<Weak<L>>>);
+pub struct ListenerCollector<L>(WeakList<L>);
 
 impl<L: ListenerSeries> ListenerCollector<L> {
     /// Creates a collector and adds it to `registry`.
@@ -37,14 +35,11 @@ impl<L: ListenerSeries> ListenerCollector<L> {
     /// Exports a listener's metrics until it is dropped. If several listeners have the same name, such as a
     /// draining one and its replacement, only the newest is exported.
     pub fn add(&self, listener: &Arc<L>) {
-        let mut listeners = self.0.lock();
-        listeners.retain(|other| other.strong_count() > 0);
-        listeners.push(Arc::downgrade(listener));
+        self.0.push(listener);
     }
 
     pub fn exported_listeners(&self) -> Vec<Arc<L>> {
-        let listeners = self.0.lock();
-        let live: Vec<_> = listeners.iter().filter_map(Weak::upgrade).collect();
+        let live = self.0.live_values();
         let is_newest =
             |index: usize| live[index + 1..].iter().all(|later| later.name() != live[index].name());
         (0..live.len()).filter(|&index| is_newest(index)).map(|index| Arc::clone(&live[index])).collect()
@@ -70,36 +65,36 @@ pub fn encode_by_listener<L: ListenerSeries>(
     encode_family(encoder, metric, series)
 }
 
-/// Encodes a metric that has one series per listener and outcome.
-pub fn encode_outcomes<L: ListenerSeries>(
+/// Encodes a metric that has one series per listener and value of its second label.
+pub fn encode_by_label<L: ListenerSeries, const N: usize>(
     encoder: &mut DescriptorEncoder<'_>,
     metric: &Metric,
     listeners: &[Arc<L>],
-    counts: impl Fn(&L) -> OutcomeCounts,
+    counts: impl Fn(&L) -> [(&'static str, u64); N],
 ) -> fmt::Result {
     let series = listeners.iter().flat_map(|listener| {
-        counts(listener).by_outcome().map(|(outcome, count)| {
-            ([("listener", listener.name()), ("outcome", outcome.label())], MetricValue::Count(count))
+        counts(listener).map(|(value, count)| {
+            ([("listener", listener.name()), (metric.labels[1], value)], MetricValue::Count(count))
         })
     });
     encode_family(encoder, metric, series)
 }
 
-/// Encodes a metric that has one series per listener and cause. `count` returns the cause's label and value.
-pub fn encode_by_cause<L: ListenerSeries, C: Copy>(
+/// Encodes the serving site and the number of failovers of each listener.
+pub fn encode_sites<'a, D: 'a>(
     encoder: &mut DescriptorEncoder<'_>,
-    metric: &Metric,
-    listeners: &[Arc<L>],
-    causes: &[C],
-    count: impl Fn(&L, C) -> (&'static str, u64),
+    serving_site: &Metric,
+    failovers: &Metric,
+    pickers: impl Iterator<Item = &'a (&'a str, Arc<BackendPicker<D>>)> + Clone,
 ) -> fmt::Result {
-    let series = listeners.iter().flat_map(|listener| {
-        causes.iter().map(|&cause| {
-            let (label, value) = count(listener, cause);
-            ([("listener", listener.name()), ("cause", label)], MetricValue::Count(value))
-        })
+    let serving = pickers.clone().filter_map(|(listener, picker)| {
+        let (index, site) = picker.active_site()?;
+        Some(([("listener", *listener), ("site", &**site)], MetricValue::Count(index as u64)))
     });
-    encode_family(encoder, metric, series)
+    encode_family(encoder, serving_site, serving)?;
+    let counts = pickers
+        .map(|(listener, picker)| ([("listener", *listener)], MetricValue::Count(picker.failover_count())));
+    encode_family(encoder, failovers, counts)
 }
 
 #[cfg(test)]

@@ -34,7 +34,8 @@ crds::metrics! {
 pub struct AccessLogWriter {
     queue: SyncSender<WriterCommand>,
     dropped_lines: Counter,
-    tap: Tap,
+    /// The tap, which is the other destination of access log lines.
+    pub tap: Tap,
 }
 
 /// A buffer of complete lines.
@@ -60,11 +61,6 @@ impl AccessLogWriter {
         let writer = Self { queue, dropped_lines: dropped.clone(), tap: Tap::default() };
         thread::Builder::new().name("lines".to_owned()).spawn(move || run_writer(out, batches, &dropped))?;
         Ok(writer)
-    }
-
-    /// Returns the tap, which is the other destination of access log lines.
-    pub fn tap(&self) -> &Tap {
-        &self.tap
     }
 
     /// Queues a batch without blocking. The batch is dropped if the queue is full or closed.

@@ -77,19 +77,15 @@ impl Collector for ProcessCollector {
         if let Some(seconds) = cpu_seconds() {
             ConstCounter::new(seconds).encode(CPU.encode(&mut encoder)?)?;
         }
-        if let Some(bytes) = read_status_field("VmRSS:") {
-            encode_gauge(&mut encoder, &MEMORY, bytes * 1024.0)?;
+        for (metric, value) in [
+            (&MEMORY, read_status_field("VmRSS:").map(|kibibytes| kibibytes * 1024.0)),
+            (&THREADS, read_status_field("Threads:")),
+            (&OPEN_FDS, count_open_descriptors().map(|count| count as f64)),
+            (&MAX_FDS, sidecar_net::max_descriptors().map(|limit| limit as f64)),
+        ] {
+            value.map_or(Ok(()), |value| encode_gauge(&mut encoder, metric, value))?;
         }
-        if let Some(count) = read_status_field("Threads:") {
-            encode_gauge(&mut encoder, &THREADS, count)?;
-        }
-        if let Some(count) = count_open_descriptors() {
-            encode_gauge(&mut encoder, &OPEN_FDS, count as f64)?;
-        }
-        match sidecar_net::max_descriptors() {
-            Some(limit) => encode_gauge(&mut encoder, &MAX_FDS, limit as f64),
-            None => Ok(()),
-        }
+        Ok(())
     }
 }
 

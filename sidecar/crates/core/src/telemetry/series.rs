@@ -1,6 +1,9 @@
 //! Encodes metric families for a scrape: each family once, followed by all of its series.
 
-use std::fmt;
+use std::{
+    fmt,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use crds::metrics::Metric;
 use prometheus_client::{
@@ -8,7 +11,7 @@ use prometheus_client::{
     metrics::MetricType,
 };
 
-use super::histogram::Histogram;
+use super::histogram::HistogramTotals;
 
 /// The labels of one series.
 pub type Labels<'a> = Vec<(&'static str, &'a str)>;
@@ -18,6 +21,11 @@ pub type Labels<'a> = Vec<(&'static str, &'a str)>;
 pub enum MetricValue {
     Count(u64),
     Real(f64),
+}
+
+/// Adds up the counters of several workers.
+pub fn sum<'a>(counters: impl Iterator<Item = &'a AtomicU64>) -> u64 {
+    counters.map(|counter| counter.load(Ordering::Relaxed)).sum()
 }
 
 /// Encodes a family of counters or gauges.
@@ -40,18 +48,33 @@ pub fn encode_family<'a>(
     Ok(())
 }
 
-/// Encodes one histogram per listener. `listeners` yields each listener's name and its per-worker histograms.
-pub fn encode_durations<'a, H: Iterator<Item = &'a Histogram>>(
+/// Encodes the counters of each named owner, which are in the order of the `values` of the second label.
+pub fn encode_counts<T>(
     encoder: &mut DescriptorEncoder<'_>,
     metric: &Metric,
-    listeners: impl IntoIterator<Item = (&'a str, H)>,
+    owners: &[(impl AsRef<str>, T)],
+    values: &[&str],
+    counts: fn(&T) -> &[AtomicU64],
+) -> fmt::Result {
+    let series = owners.iter().flat_map(|(name, owner)| {
+        values.iter().zip(counts(owner)).map(move |(value, count)| {
+            let labels = [(metric.labels[0], name.as_ref()), (metric.labels[1], *value)];
+            (labels, MetricValue::Count(count.load(Ordering::Relaxed)))
+        })
+    });
+    encode_family(encoder, metric, series)
+}
+
+/// Encodes a family of histograms.
+pub fn encode_histograms<'a>(
+    encoder: &mut DescriptorEncoder<'_>,
+    metric: &Metric,
+    series: impl IntoIterator<Item = (impl AsRef<[(&'static str, &'a str)]>, HistogramTotals)>,
 ) -> fmt::Result {
     let mut family = metric.encode(encoder)?;
-    for (listener, histograms) in listeners {
-        let totals = Histogram::sum_all(histograms);
-        let labels = [("listener", listener)];
-        let mut series = family.encode_family(&labels)?;
-        series.encode_histogram::<NoLabelSet>(totals.sum_seconds, totals.count, &totals.buckets, None)?;
+    for (labels, HistogramTotals { sum_seconds, count, buckets }) in series {
+        let labels = labels.as_ref();
+        family.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum_seconds, count, &buckets, None)?;
     }
     Ok(())
 }

@@ -13,14 +13,12 @@ use crate::{
     wire::WireEntry,
 };
 
+type Result<T, E = WriteError> = std::result::Result<T, E>;
+
 impl Node {
     /// Rejects a local write that would grow the store beyond 80% of `max_size`. The rest is reserved for
     /// writes that peers accept concurrently.
-    pub(super) fn check_value_capacity(
-        &mut self,
-        existing: Option<EntryId>,
-        new_cost: usize,
-    ) -> Result<(), WriteError> {
+    pub(super) fn check_value_capacity(&mut self, existing: Option<EntryId>, new_cost: usize) -> Result<()> {
         let used = self.value_bytes();
         let old_cost = existing.map_or(0, |id| self.value_size_with_overhead(id));
         let max_size = self.settings.max_size;
@@ -41,7 +39,7 @@ impl Node {
     }
 
     /// Checks that a tombstone for `key` would fit. A value with a TTL eventually needs one too.
-    pub(super) fn check_tombstone_capacity(&mut self, key: &[u8]) -> Result<(), WriteError> {
+    pub(super) fn check_tombstone_capacity(&mut self, key: &[u8]) -> Result<()> {
         if self.caches.evicts_tombstone(key) {
             return Ok(());
         }
@@ -52,11 +50,7 @@ impl Node {
         self.store.tombstone_bytes() > self.tombstone_soft_limit() / 2
     }
 
-    pub(super) fn check_tombstone_capacity_within(
-        &mut self,
-        key: &[u8],
-        limit: usize,
-    ) -> Result<(), WriteError> {
+    pub(super) fn check_tombstone_capacity_within(&mut self, key: &[u8], limit: usize) -> Result<()> {
         let used = self.store.tombstone_bytes() + self.recently_expired.bytes();
         let free = limit.saturating_sub(used);
         if !self.shortages.tombstones.admit(tombstone_size_with_overhead(key), free) {
@@ -124,7 +118,7 @@ impl Node {
     }
 }
 
-pub(super) fn check_key_and_value(key: &[u8], value: &[u8]) -> Result<(), WriteError> {
+pub(super) fn check_key_and_value(key: &[u8], value: &[u8]) -> Result<()> {
     match (key.len(), value.len()) {
         (0, _) => Err(WriteError::EmptyKey),
         (length, _) if length > MAX_KEY_LEN => Err(WriteError::KeyTooLarge(length)),

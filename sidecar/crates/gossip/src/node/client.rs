@@ -98,7 +98,7 @@ impl Node {
         if ttl.is_some() && current.is_none() && !self.is_standalone() {
             self.check_tombstone_capacity(key)?;
         }
-        let hash = self.store.digester().hash(value);
+        let hash = self.store.digester.hash(value);
         let version = Version::for_value(self.clock.next_timestamp(now), self.settings.boot_id, hash);
         let ttl = ttl.map(Ttl::new);
         let renewed =

@@ -21,7 +21,7 @@ const MAX_DEFERRED_REQUESTS: usize = 4;
 /// Untracked writes are confirmed by the next anti-entropy round instead.
 const UNACKED_PUSH_AND_WRITE_LIMITS: (usize, usize) = (1024, 4096);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PeerConnection {
     /// The address that this node dialed, or `None` for an inbound connection.
     pub(super) dialed_address: Option<SocketAddr>,
@@ -59,7 +59,7 @@ pub(super) struct PeerConnection {
     /// Unacknowledged pushes: the request ID of each, and the local writes that it carried.
     pending_pushes: VecDeque<(u64, Vec<(EntryId, Timestamp)>)>,
     reader: FrameReader,
-    unsent_bytes: usize,
+    pub(super) unsent_bytes: usize,
     deferred_requests: VecDeque<Vec<u8>>,
 }
 
@@ -79,31 +79,7 @@ pub(super) struct InboundRound {
 
 impl PeerConnection {
     pub(super) fn new(now: Duration, dialed: Option<SocketAddr>) -> Self {
-        Self {
-            dialed_address: dialed,
-            connected_at: now,
-            last_received_at: now,
-            last_round_at: None,
-            first_reply_delay: Duration::ZERO,
-            awaiting_reply_since: None,
-            peer_boot_id: None,
-            share_offer: None,
-            peer_info: None,
-            peer_root_digest: None,
-            clock_skew_ms: 0,
-            inbound_round: None,
-            supports_order: false,
-            unanswered_since: None,
-            next_ping_at: Duration::ZERO,
-            round_trip: Duration::ZERO,
-            fragments: Vec::new(),
-            subscriptions: Subscriptions::new(),
-            subscriptions_sent_in: None,
-            pending_pushes: VecDeque::new(),
-            reader: FrameReader::default(),
-            unsent_bytes: 0,
-            deferred_requests: VecDeque::new(),
-        }
+        Self { dialed_address: dialed, connected_at: now, last_received_at: now, ..Self::default() }
     }
 
     pub(super) fn receive(&mut self, now: Duration, bytes: &[u8]) {
@@ -121,27 +97,13 @@ impl PeerConnection {
         self.reader.buffered_bytes() + self.fragments.len()
     }
 
-    pub(super) fn unsent_bytes(&self) -> usize {
-        self.unsent_bytes
-    }
-
     pub(super) fn is_writable(&self) -> bool {
         self.unsent_bytes < MAX_UNSENT_BYTES
     }
 
-    pub(super) fn add_unsent_byte_count(&mut self, bytes: usize) {
-        self.unsent_bytes += bytes;
-    }
-
-    pub(super) fn set_unsent_byte_count(&mut self, bytes: usize) {
-        self.unsent_bytes = bytes;
-    }
-
     /// Defers a request until the send buffer can take its reply.
     pub(super) fn defer_request(&mut self, frame: Vec<u8>) -> Result<(), CloseReason> {
-        if self.deferred_requests.len() == MAX_DEFERRED_REQUESTS {
-            return Err(CloseReason::Flooding);
-        }
+        (self.deferred_requests.len() != MAX_DEFERRED_REQUESTS).ok_or(CloseReason::Flooding)?;
         self.deferred_requests.push_back(frame);
         Ok(())
     }

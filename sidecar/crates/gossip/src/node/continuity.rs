@@ -9,7 +9,7 @@ use crate::{clock::Now, snapshot::MAX_RETAINED_PERIODS};
 
 /// Tracks the time periods from which this node has lost no writes, despite restarts. Times are in Unix
 /// milliseconds.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct DataRetention {
     /// The time periods of earlier process runs whose writes were restored, oldest first. Each lasts from the
     /// start of a process to its last restored snapshot. Writes made between these periods may have been
@@ -24,11 +24,7 @@ pub(super) struct DataRetention {
 
 impl DataRetention {
     pub(super) fn new(now: Now) -> Self {
-        Self {
-            retained_periods: Vec::new(),
-            process_start_millis: now.wall_millis,
-            removed_key_hashes: BTreeSet::new(),
-        }
+        Self { process_start_millis: now.wall_millis, ..Self::default() }
     }
 
     /// Returns the time periods from which this node has lost no writes, as of `now`. A snapshot stores this

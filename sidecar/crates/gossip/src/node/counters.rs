@@ -58,7 +58,7 @@ impl Node {
             let mut digits = itoa::Buffer::new();
             let value = digits.format(total).as_bytes();
             self.check_value_capacity(existing, overhead + value.len())?;
-            let version = Version::for_value(clock, self.settings.boot_id, self.store.digester().hash(value));
+            let version = Version::for_value(clock, self.settings.boot_id, self.store.digester.hash(value));
             self.apply_local_write(now, existing, key, version, value, ttl);
         }
         Ok(total)
@@ -76,7 +76,7 @@ impl Node {
             let tombstone =
                 existing.map(|id| self.store.entry(id).version).max(self.recently_expired.get(key));
             let collected = Timestamp(self.tombstone_collector.watermark().window.end().0 - 1);
-            return (Counter::new(tombstone.map_or(collected, Version::timestamp)), clock);
+            return (Counter::new(tombstone.map_or(collected, |version| version.timestamp)), clock);
         };
         let entry = self.store.entry(id);
         match Counter::decode(entry.value) {
@@ -99,7 +99,7 @@ impl Node {
         let CounterUpdate { ref value, timestamp, clock, ttl } = *update;
         let stored = current.map_or(Version::NONE, |id| self.store.entry(id).version);
         let timestamp = timestamp.max(self.tombstone_collector.watermark().window.end());
-        let mut version = stored.successor(timestamp, self.store.digester().hash(value));
+        let mut version = stored.successor(timestamp, self.store.digester.hash(value));
         // As with renewals, a later change must beat the expiry of an earlier one.
         version.boot_id = version.boot_id.max(clock.0.saturating_sub(timestamp.0));
         let is_unacknowledged = timestamp == clock || current.is_some_and(|id| self.is_unacknowledged(id));
@@ -131,7 +131,7 @@ impl Node {
         let value = Some(joined.encode()).filter(|value| value.len() <= MAX_VALUE_LEN)?;
         let stored = self.store.entry(id).version;
         let newest = stored.max(self.wire_entry_version(item));
-        let hash = self.store.digester().hash(&value);
+        let hash = self.store.digester.hash(&value);
         let is_new = hash != newest.content_hash;
         let version = if is_new { newest.successor(watermark.end(), hash) } else { newest };
         if version == stored {

@@ -144,7 +144,7 @@ impl Node {
         let horizon = self.caches.horizon(database);
         let value = horizon.0.to_le_bytes();
         self.clock.observe(now, horizon);
-        let hash = self.store.digester().hash(&value);
+        let hash = self.store.digester.hash(&value);
         let version = Version::for_value(self.clock.next_timestamp(now), self.settings.boot_id, hash);
         self.apply_local_write(now, self.store.find(&key), &key, version, &value, None);
     }

@@ -248,7 +248,7 @@ mod tests {
         world.wall_clock_speed = 100;
         put(&mut world, 0, b"a", Some(120 * SECOND));
         world.run(20 * SECOND);
-        let timestamp = world.hosts[0].node.as_ref().unwrap().get(b"a").unwrap().version.timestamp();
+        let timestamp = world.hosts[0].node.as_ref().unwrap().get(b"a").unwrap().version.timestamp;
         for host in 0..3 {
             world.with_node(host, |node, _| {
                 node.tombstone_collector.advance_watermark(LowWatermark {

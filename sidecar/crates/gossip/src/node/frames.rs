@@ -75,7 +75,7 @@ impl Node {
     pub fn set_unsent_bytes(&mut self, now: Now, connection: ConnectionId, bytes: usize) {
         if let Some(peer_connection) = self.connections.get_mut(&connection) {
             let was_writable = peer_connection.is_writable();
-            peer_connection.set_unsent_byte_count(bytes);
+            peer_connection.unsent_bytes = bytes;
             if !was_writable {
                 self.advance_order(now);
             }
@@ -89,7 +89,7 @@ impl Node {
     }
 
     pub(super) fn is_congested(&self) -> bool {
-        self.connections.values().map(PeerConnection::unsent_bytes).sum::<usize>() >= MAX_TOTAL_UNSENT_BYTES
+        self.connections.values().map(|peer| peer.unsent_bytes).sum::<usize>() >= MAX_TOTAL_UNSENT_BYTES
     }
 
     /// Returns how much of an incomplete frame has been received on a connection. The driver can bound the
@@ -249,12 +249,12 @@ impl Node {
 
     /// Returns a hash that proves possession of the digest key without revealing it.
     fn digest_key_fingerprint(&self) -> u64 {
-        self.store.digester().hash(self.settings.group.as_bytes())
+        self.store.digester.hash(self.settings.group.as_bytes())
     }
 
     pub(super) fn send(&mut self, connection: ConnectionId, bytes: Vec<u8>) {
         if let Some(peer_connection) = self.connections.get_mut(&connection) {
-            peer_connection.add_unsent_byte_count(bytes.len());
+            peer_connection.unsent_bytes += bytes.len();
             self.counters.sent_bytes += bytes.len() as u64;
             self.outputs.push_back(NodeOutput::Send { connection, bytes });
         }

@@ -83,7 +83,7 @@ impl Node {
         self.write_value(now, key, &head, WriteCondition::Always, ttl)?;
         for (id, value) in members {
             let key = generation.member_key(id);
-            let hash = self.store.digester().hash(value);
+            let hash = self.store.digester.hash(value);
             let version = Version::for_value(self.clock.next_timestamp(now), self.settings.boot_id, hash);
             self.apply_local_write(now, self.store.find(&key), &key, version, value, None);
         }

@@ -151,7 +151,7 @@ impl Node {
         if let Some(id) = self.store.find(key) {
             return matches!(id, EntryId::Tombstone { .. });
         }
-        if self.data_retention.removed_key_hashes.contains(&self.store.digester().hash(key)) {
+        if self.data_retention.removed_key_hashes.contains(&self.store.digester.hash(key)) {
             return true;
         }
         // The key has no tombstone, but its tombstone may have been collected. If neither a restart of this
@@ -168,13 +168,13 @@ impl Node {
     /// Remembers a key that the snapshot or journal shows as deleted or expired, but for which no tombstone
     /// is stored.
     pub(super) fn record_removed_key(&mut self, key: &[u8]) {
-        self.data_retention.removed_key_hashes.insert(self.store.digester().hash(key));
+        self.data_retention.removed_key_hashes.insert(self.store.digester.hash(key));
     }
 
     /// Forgets which keys the restored snapshot or journal showed as deleted. Callers of
     /// [`Node::was_deleted`] only need that information shortly after startup.
     pub(super) fn prune_removed_keys(&mut self, now: Now) {
-        if now.monotonic >= self.startup.started_at() + self.timings.watermark_lag {
+        if now.monotonic >= self.startup.started_at + self.timings.watermark_lag {
             self.data_retention.removed_key_hashes.clear();
         }
     }

@@ -1,5 +1,7 @@
 //! Graceful shutdown: before it leaves the group, a node hands off its unreplicated writes to three peers.
 
+use std::collections::BTreeSet;
+
 use super::Node;
 use crate::clock::Now;
 
@@ -21,10 +23,8 @@ impl Node {
     /// there are fewer. This never becomes true if there are unreplicated writes and no peers, so the caller
     /// needs a timeout. After [`Node::retire`], it also waits for a peer to take the shares in counters.
     pub fn is_leave_complete(&self) -> bool {
-        let mut peers: Vec<u64> =
+        let peers: BTreeSet<u64> =
             self.connections.values().filter_map(|connection| connection.peer_boot_id).collect();
-        peers.sort_unstable();
-        peers.dedup();
         let handed_off = peers.iter().filter(|peer| self.has_handed_off_writes_to(Some(**peer))).count();
         self.unreplicated_write_count() == 0
             && !self.is_handover_pending()

@@ -35,7 +35,6 @@ impl Node {
         // The low watermark can pass a renewal that is on its way. Renewing a value cannot resurrect it.
         let is_renewal = self.has_same_origin(current, item);
         if window <= self.tombstone_collector.watermark().window && !is_renewal {
-            self.counters.rejected_below_watermark += 1;
             return MergeOutcome::BelowWatermark;
         }
         if self.reject_if_expired(now, item) {
@@ -74,9 +73,7 @@ impl Node {
 
     pub(super) fn wire_entry_version(&self, item: &WireEntry<'_>) -> Version {
         match item.value {
-            Some(value) => {
-                Version::for_value(item.timestamp, item.boot_id, self.store.digester().hash(value))
-            }
+            Some(value) => Version::for_value(item.timestamp, item.boot_id, self.store.digester.hash(value)),
             None => Version::for_tombstone(item.timestamp, item.boot_id),
         }
     }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 /// Identifies a connection to a peer. The caller assigns IDs and must never reuse one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ConnectionId(pub u64);
 
 #[derive(Debug, Clone, PartialEq, Eq)]

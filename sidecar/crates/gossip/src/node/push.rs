@@ -9,18 +9,15 @@ use crate::{clock::Timestamp, store::EntryId, version::Version};
 /// When the push queue is full, its oldest writes are dropped. Anti-entropy replicates them later.
 const MAX_QUEUED_WRITES: usize = 8192;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, getset::CopyGetters)]
 pub(super) struct PushQueue {
     writes: VecDeque<QueuedWrite>,
+    /// When the next push is due.
+    #[getset(get_copy = "pub(super)")]
     next_flush: Option<Duration>,
 }
 
 impl PushQueue {
-    /// Returns when the next push is due.
-    pub(super) fn next_flush(&self) -> Option<Duration> {
-        self.next_flush
-    }
-
     pub(super) fn len(&self) -> usize {
         self.writes.len()
     }

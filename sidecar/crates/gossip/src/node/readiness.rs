@@ -1,6 +1,6 @@
 //! Status and readiness.
 
-use std::net::SocketAddr;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use super::{
     Node,
@@ -21,14 +21,7 @@ impl Node {
         let root = self.store.root_digest(self.tombstone_collector.watermark().window);
         let reported = established().filter(|connection| connection.peer_root_digest.is_some()).count();
         let matching = established().filter(|connection| connection.peer_root_digest == Some(root)).count();
-        let mut peers: Vec<_> = established()
-            .map(|connection| {
-                (connection.peer_boot_id, connection.peer_info.is_some_and(|info| info.is_synced))
-            })
-            .collect();
-        // If there are two connections to a peer, count the one on which the peer reported being synced.
-        peers.sort_unstable_by(|one, other| other.cmp(one));
-        peers.dedup_by_key(|(peer, _)| *peer);
+        let peers: BTreeSet<_> = established().map(|connection| connection.peer_boot_id).collect();
         let (is_primary, primary, skipped_followers) = self.order_status();
         NodeStatus {
             is_primary,
@@ -42,7 +35,6 @@ impl Node {
             tombstone_bytes: self.store.tombstone_bytes() + self.recently_expired.bytes(),
             members: self.members.peer_count(),
             connected_peers: peers.len(),
-            synced_peers: peers.iter().filter(|(_, synced)| *synced).count(),
             agreement_ratio: if reported == 0 { 1.0 } else { matching as f64 / reported as f64 },
             staleness: self.counters.last_round_at.map(|agreed| now.monotonic.saturating_sub(agreed)),
             max_clock_skew_ms: established()

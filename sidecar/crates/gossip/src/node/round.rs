@@ -28,12 +28,13 @@ const MAX_QUERIES_PER_FRAME: usize = 256;
 const MAX_SCANNED_ENTRIES_PER_STEP: usize = 1024;
 
 /// Schedules the anti-entropy rounds that a node initiates, and holds the round in progress.
-#[derive(Debug)]
+#[derive(Debug, getset::CopyGetters, Default)]
 pub(super) struct RoundScheduler {
     /// The round in progress. Only one runs at a time, to avoid fetching the same entries twice.
     active: Option<Round>,
     next_round: Duration,
     /// Replaces `next_round` for as long as the node stays at [rest](super::rest).
+    #[getset(get_copy = "pub(super)")]
     postponed_until: Option<Duration>,
     next_connection_rotation: Duration,
     /// The connection to use for the next round, because its peer has a higher low watermark.
@@ -42,13 +43,7 @@ pub(super) struct RoundScheduler {
 
 impl RoundScheduler {
     pub(super) fn new(now: Duration, rotation_interval: Duration) -> Self {
-        Self {
-            active: None,
-            next_round: now,
-            postponed_until: None,
-            next_connection_rotation: now + rotation_interval,
-            next_round_connection: None,
-        }
+        Self { next_round: now, next_connection_rotation: now + rotation_interval, ..Self::default() }
     }
 
     /// Returns when the next round is due.
@@ -63,10 +58,6 @@ impl RoundScheduler {
 
     pub(super) fn postpone_next_round(&mut self, until: Duration) {
         self.postponed_until = Some(until.max(self.next_round));
-    }
-
-    pub(super) fn postponed_until(&self) -> Option<Duration> {
-        self.postponed_until
     }
 
     /// Brings the next round forward to `now`. A postponed round stays marked as such, because its tick must make up
@@ -151,7 +142,7 @@ impl RoundScheduler {
 
 /// The state machine of one anti-entropy round. The [`RoundScheduler`] stores it between replies, and each
 /// reply handler takes it by value.
-#[derive(Debug)]
+#[derive(Debug, getset::CopyGetters, Default)]
 pub(super) struct Round {
     connection: ConnectionId,
     /// ID of the outstanding request.
@@ -169,6 +160,7 @@ pub(super) struct Round {
     clock_before_watermark_lag: Timestamp,
     /// The peer's clock in its first reply.
     peer_clock: Timestamp,
+    #[getset(get_copy = "pub(super)")]
     watermark: LowWatermark,
     is_adopting_watermark: bool,
     /// Whether an entry at or below the round's low watermark was merged from another source during the
@@ -215,28 +207,12 @@ impl Round {
             root_digest: root,
             start_clock,
             clock_before_watermark_lag: lagged_clock,
-            peer_clock: Timestamp::default(),
             watermark: node.tombstone_collector.watermark(),
-            is_adopting_watermark: false,
-            has_concurrent_merge_below_watermark: false,
-            has_rejected_entries: false,
-            is_peer_synced: false,
-            rejected_bytes: 0,
-            uploaded_bytes: 0,
-            claims_share_ids: false,
-            differing_subtrees: Vec::new(),
-            pending_digest_queries: Vec::new(),
-            key_hashes_to_fetch: Vec::new(),
-            key_hashes_to_upload: Vec::new(),
-            uploaded_writes: Vec::new(),
+            ..Self::default()
         });
         node.counters.rounds += 1;
         let frame = encode::build_start_round_frame(start_clock, request_id, &node.local_info(now), root);
         node.send(connection, frame);
-    }
-
-    pub(super) fn watermark(&self) -> LowWatermark {
-        self.watermark
     }
 
     /// Handles the peer's first reply in a round, which carries its low watermark and the digests at the top
@@ -401,7 +377,6 @@ impl Round {
             node.startup.is_too_small = self.is_peer_too_large(node);
         }
         if self.has_rejected_entries || self.has_concurrent_merge_below_watermark {
-            node.counters.incomplete_rounds += 1;
             return;
         }
         if self.is_adopting_watermark {

@@ -19,14 +19,16 @@ const MOVE_BATCH_BYTES: usize = 512 * 1024;
 impl Node {
     /// Starts a snapshot. Pass the result to [`Node::write_snapshot`].
     pub fn begin_snapshot(&self, now: Now) -> SnapshotWriter {
-        let covered = self.data_retention.retained_periods_at(now);
-        SnapshotWriter::new(
-            now,
-            covered,
-            self.clock.peek(now),
-            self.tombstone_collector.watermark(),
-            self.is_standalone(),
-        )
+        SnapshotWriter {
+            started_at: now,
+            retained_periods: self.data_retention.retained_periods_at(now),
+            clock: self.clock.peek(now),
+            watermark: self.tombstone_collector.watermark(),
+            is_standalone: self.is_standalone(),
+            next_key_hash: Some(0),
+            block_count: 0,
+            entry_count: 0,
+        }
     }
 
     /// Appends the next chunk of a snapshot: about 64 KiB, or one large entry. Returns `true` once the

@@ -23,12 +23,14 @@ pub enum PodState {
     Terminating,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, getset::CopyGetters, Default)]
 pub(super) struct StartupState {
-    started_at: Duration,
+    pub(super) started_at: Duration,
+    #[getset(get_copy = "pub(super)")]
     readiness: Readiness,
     /// Whether this node has all data that the group had when the node joined. If so, new peers may use it
     /// for their initial sync.
+    #[getset(get_copy = "pub(super)")]
     is_synced: bool,
     pub(super) accepts_early_writes: bool,
     /// Whether a synced peer has more data than this node can hold.
@@ -45,35 +47,12 @@ pub(super) struct StartupState {
 
 impl StartupState {
     pub(super) fn new(now: Duration) -> Self {
-        Self {
-            started_at: now,
-            readiness: Readiness::Syncing,
-            is_synced: false,
-            accepts_early_writes: false,
-            is_too_small: false,
-            has_own_snapshot: false,
-            max_wait: None,
-            pod_states: BTreeMap::new(),
-            awaits_restore: false,
-            is_restore_due: false,
-        }
-    }
-
-    pub(super) fn started_at(&self) -> Duration {
-        self.started_at
-    }
-
-    pub(super) fn readiness(&self) -> Readiness {
-        self.readiness
+        Self { started_at: now, ..Self::default() }
     }
 
     /// Returns whether the node is not ready to serve yet.
     pub(super) fn is_pending(&self) -> bool {
         !self.readiness.is_ready()
-    }
-
-    pub(super) fn is_synced(&self) -> bool {
-        self.is_synced
     }
 
     pub(super) fn completeness(&self, members: &Membership) -> Completeness {

@@ -5,9 +5,10 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use super::{capacity::Shortages, output::CloseReason};
 
 /// Whether a node is ready to serve, and why.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Readiness {
     /// Not ready: the node is still catching up with the group.
+    #[default]
     Syncing,
     /// The node has completed an anti-entropy round with a peer that has the group's data.
     Synced,
@@ -50,8 +51,6 @@ pub struct NodeStatus {
     pub members: usize,
     /// Number of peers with an inbound or outbound connection.
     pub connected_peers: usize,
-    /// Number of connected peers that report being synced.
-    pub synced_peers: usize,
     /// Fraction of connected peers whose last reported root digest matches this node's, or 1 if none has
     /// reported.
     pub agreement_ratio: f64,
@@ -78,17 +77,12 @@ pub struct NodeStatus {
 pub struct NodeCounters {
     /// Anti-entropy rounds that this node initiated.
     pub rounds: u64,
-    /// Anti-entropy rounds that ended without syncing all entries, because a store was full or the low
-    /// watermark was changing.
-    pub incomplete_rounds: u64,
     /// Total size of the frames sent.
     pub sent_bytes: u64,
     /// Connections closed because the peer misbehaved or was incompatible, by reason.
     pub rejected_connections: BTreeMap<CloseReason, u64>,
     /// Frames of an unknown kind, as sent by newer releases.
     pub unknown_frames: u64,
-    /// Remote entries rejected for being at or below the low watermark.
-    pub rejected_below_watermark: u64,
     /// Remote entries rejected for lack of capacity. Either the group has reached `max_size`, or the limit
     /// differs between nodes.
     pub rejected_store_full: u64,

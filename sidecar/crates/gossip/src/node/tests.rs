@@ -290,7 +290,7 @@ fn closes_peer_that_does_not_read_replies() {
     let request = encode::build_fetch_frame(
         Timestamp::from_millis(now.wall_millis),
         1,
-        &[node.store.digester().hash(b"large")],
+        &[node.store.digester.hash(b"large")],
     );
     let mut sent = 0;
     for _ in 0..20 {
@@ -359,7 +359,7 @@ fn move_to_new_node_keeps_entries_beyond_new_size_limit() {
 fn slow_peers_take_turns_to_fetch_large_values() {
     let (mut node, now) = single_node(64 << 20);
     node.put(now, b"large", &vec![0; MAX_VALUE_LEN], WriteCondition::Always).unwrap();
-    let request = encode::build_fetch_frame(node.clock(now), 1, &[node.store.digester().hash(b"large")]);
+    let request = encode::build_fetch_frame(node.clock(now), 1, &[node.store.digester.hash(b"large")]);
     for id in (10..60).map(ConnectionId) {
         node.on_connected(now, id, None);
         node.connections.get_mut(&id).unwrap().peer_boot_id = Some(id.0);

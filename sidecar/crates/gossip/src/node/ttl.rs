@@ -100,10 +100,7 @@ impl Node {
     /// the TTL is renewed.
     pub(super) fn client_visible_version(&self, id: EntryId) -> Version {
         let version = self.store.entry(id).version;
-        match self.expiry.lease(id) {
-            Some(lease) => lease.client_visible_version(version),
-            None => version,
-        }
+        self.expiry.lease(id).map_or(version, |lease| lease.client_visible_version(version))
     }
 
     /// If a write only renews the TTL of the current value, returns the timestamp and boot ID of the write

@@ -34,7 +34,7 @@ impl Node {
     pub fn has_changed_since(&self, key: &[u8], token: &WatchToken) -> bool {
         let since = Timestamp(token.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)));
         let was_removed = || {
-            let hash = self.store.digester().hash(key);
+            let hash = self.store.digester.hash(key);
             let mut later = self.removals.key_hashes.iter().take_while(|(time, _)| *time >= since);
             let deleted_at = self.store.find(key).map(|id| self.store.entry(id).version.timestamp);
             deleted_at.is_some_and(|time| (since..=self.removals.missed_up_to).contains(&time))

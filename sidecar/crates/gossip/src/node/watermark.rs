@@ -11,16 +11,19 @@ use std::{collections::VecDeque, time::Duration};
 use crate::{clock::Timestamp, store::TimeWindow, wire::LowWatermark};
 
 /// The low watermark, and the state that decides when it may rise.
-#[derive(Debug)]
+#[derive(Debug, getset::CopyGetters, Default)]
 pub(crate) struct TombstoneCollector {
     /// The time up to which tombstones are collected. Entries that are not newer than this are no longer
     /// accepted.
+    #[getset(get_copy = "pub(crate)")]
     watermark: LowWatermark,
+    #[getset(get_copy = "pub(super)")]
     collection: Option<Collection>,
     /// Recent hybrid clock readings, each with the monotonic time at which it was taken.
     clock_samples: VecDeque<(Duration, Timestamp)>,
     /// The newest clock reading that is at least [`Timings::watermark_lag`](super::Timings::watermark_lag)
-    /// old.
+    /// old, or zero if the node has not run that long.
+    #[getset(get_copy = "pub(super)")]
     clock_before_watermark_lag: Timestamp,
     /// The last known uptime of the node group: the monotonic time at which it was recorded, and the uptime
     /// in seconds at that time.
@@ -38,17 +41,7 @@ pub(super) struct Collection {
 
 impl TombstoneCollector {
     pub(super) fn new(now: Duration) -> Self {
-        Self {
-            watermark: LowWatermark::default(),
-            collection: None,
-            clock_samples: VecDeque::new(),
-            clock_before_watermark_lag: Timestamp::default(),
-            observed_group_uptime: (now, 0),
-        }
-    }
-
-    pub(crate) fn watermark(&self) -> LowWatermark {
-        self.watermark
+        Self { observed_group_uptime: (now, 0), ..Self::default() }
     }
 
     /// Raises the low watermark, and finishes the collection if its target is reached.
@@ -61,10 +54,6 @@ impl TombstoneCollector {
     /// mode.
     pub(super) fn reset_watermark(&mut self, watermark: LowWatermark) {
         self.watermark = watermark;
-    }
-
-    pub(super) fn collection(&self) -> Option<Collection> {
-        self.collection
     }
 
     pub(super) fn start_collection(&mut self, now: Duration, target: TimeWindow) {
@@ -85,12 +74,6 @@ impl TombstoneCollector {
             self.clock_before_watermark_lag = *clock;
             self.clock_samples.pop_front();
         }
-    }
-
-    /// Returns a clock reading that is at least [`Timings::watermark_lag`](super::Timings::watermark_lag)
-    /// old, or zero if the node has not run that long.
-    pub(super) fn clock_before_watermark_lag(&self) -> Timestamp {
-        self.clock_before_watermark_lag
     }
 
     /// Returns the seconds since the group's first node started, as far as this node knows.

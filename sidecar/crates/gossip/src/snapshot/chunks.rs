@@ -3,15 +3,11 @@
 use std::io::{self, Cursor, Read};
 
 /// Reads the chunks that a function produces on demand. An empty chunk ends the input.
+#[derive(derive_ctor::ctor)]
 pub struct ChunkReader<F> {
+    #[ctor(default)]
     chunk: Cursor<Vec<u8>>,
     next_chunk: F,
-}
-
-impl<F> ChunkReader<F> {
-    pub fn new(next_chunk: F) -> Self {
-        Self { chunk: Cursor::default(), next_chunk }
-    }
 }
 
 impl<F: FnMut() -> io::Result<Vec<u8>>> Read for ChunkReader<F> {

@@ -114,7 +114,7 @@ impl SnapshotMerge {
 /// Reads a snapshot block by block, so that a node can merge it between requests.
 #[derive(Debug)]
 pub struct SnapshotReader<R> {
-    input: R,
+    pub input: R,
     block_count: u64,
     entry_count: u64,
     /// A journal has no end block, and is read up to the first truncated or corrupt block.
@@ -147,10 +147,6 @@ impl<R: Read> SnapshotReader<R> {
     /// Opens a journal written by [`Node::write_journal`](crate::Node::write_journal).
     pub fn open_journal(input: R) -> Result<Self, SnapshotError> {
         Ok(Self { is_journal: true, ..Self::open(input)? })
-    }
-
-    pub fn input_mut(&mut self) -> &mut R {
-        &mut self.input
     }
 
     /// Returns the next block, which holds about 64 KiB or one large entry. Returns `None` after a valid end
@@ -188,14 +184,10 @@ impl<R: Read> SnapshotReader<R> {
         let corrupt = |_: DecodeError| SnapshotError::Corrupt(self.block_count);
         let length = u32::from_le_bytes(reader.read_array().map_err(corrupt)?) as usize;
         let expected = reader.read_u64().map_err(corrupt)?;
-        if length > MAX_FRAME_LEN {
-            return Err(SnapshotError::Corrupt(self.block_count));
-        }
+        (length <= MAX_FRAME_LEN).ok_or(SnapshotError::Corrupt(self.block_count))?;
         let mut payload = vec![0; length];
         read_exact(&mut self.input, &mut payload)?;
-        if checksum(self.block_count, &payload) != expected {
-            return Err(SnapshotError::Corrupt(self.block_count));
-        }
+        (checksum(self.block_count, &payload) == expected).ok_or(SnapshotError::Corrupt(self.block_count))?;
         Ok(payload)
     }
 }
@@ -205,22 +197,21 @@ impl SnapshotBlock {
     /// different group.
     pub(crate) fn header(&self, group: &str) -> Result<Option<SnapshotHeader>, SnapshotError> {
         let Some(mut reader) = self.reader_for_kind(kind::HEADER) else { return Ok(None) };
-        let snapshot_group =
-            reader.read_bytes(MAX_BATCH_BYTES).map_err(|error| self.to_corrupt_block_error(error))?;
+        let corrupt = |_: DecodeError| SnapshotError::Corrupt(self.block_number);
+        let snapshot_group = reader.read_bytes(MAX_BATCH_BYTES).map_err(corrupt)?;
         if snapshot_group != group.as_bytes() {
             let snapshot_group = String::from_utf8_lossy(snapshot_group).into_owned();
             return Err(SnapshotError::GroupMismatch { found: snapshot_group, expected: group.to_owned() });
         }
-        let clock = Timestamp(reader.read_u64().map_err(|error| self.to_corrupt_block_error(error))?);
-        let watermark =
-            LowWatermark::read(&mut reader).map_err(|error| self.to_corrupt_block_error(error))?;
+        let clock = Timestamp(reader.read_u64().map_err(corrupt)?);
+        let watermark = LowWatermark::read(&mut reader).map_err(corrupt)?;
         let was_standalone = reader.read_u8().ok().map(|byte| byte & 1 != 0);
-        let covered_periods = read_retained_periods(&mut reader).unwrap_or_default();
+        let retained_periods = read_retained_periods(&mut reader).unwrap_or_default();
         Ok(Some(SnapshotHeader {
             clock: clock.min(Timestamp::MAX),
             watermark,
             was_standalone,
-            retained_periods: covered_periods,
+            retained_periods,
         }))
     }
 
@@ -241,11 +232,10 @@ impl SnapshotBlock {
 
     fn decode_entries(&self, kind: u8, now: Now) -> Result<Vec<SnapshotEntry<'_>>, SnapshotError> {
         let Some(mut reader) = self.reader_for_kind(kind) else { return Ok(Vec::new()) };
-        let mut items =
-            WireEntry::read_all(&mut reader).map_err(|error| self.to_corrupt_block_error(error))?;
-        let flags =
-            EntryFlags::read(&mut reader, items.len()).map_err(|error| self.to_corrupt_block_error(error))?;
-        WireEntry::read_ttls(&mut reader, &mut items).map_err(|error| self.to_corrupt_block_error(error))?;
+        let corrupt = |_: DecodeError| SnapshotError::Corrupt(self.block_number);
+        let mut items = WireEntry::read_all(&mut reader).map_err(corrupt)?;
+        let flags = EntryFlags::read(&mut reader, items.len()).map_err(corrupt)?;
+        WireEntry::read_ttls(&mut reader, &mut items).map_err(corrupt)?;
         let saved_at = reader.read_u64().ok();
         let entry = |item| SnapshotEntry::new(item, now, saved_at);
         let mut entries: Vec<_> = items.into_iter().map(entry).collect();
@@ -257,10 +247,6 @@ impl SnapshotBlock {
     fn reader_for_kind(&self, kind: u8) -> Option<ByteReader<'_>> {
         let (first, rest) = self.payload.split_first()?;
         (*first == kind).then(|| ByteReader::new(rest))
-    }
-
-    fn to_corrupt_block_error(&self, _: DecodeError) -> SnapshotError {
-        SnapshotError::Corrupt(self.block_number)
     }
 }
 

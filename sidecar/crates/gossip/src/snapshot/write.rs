@@ -14,16 +14,16 @@ pub struct SnapshotWriter {
     /// When the snapshot was started. The remaining TTLs in the snapshot are measured from this time.
     pub(crate) started_at: Now,
     /// The time periods from which the node has lost no writes, in Unix milliseconds.
-    retained_periods: Vec<Range<u64>>,
+    pub(crate) retained_periods: Vec<Range<u64>>,
     pub(crate) clock: Timestamp,
-    watermark: LowWatermark,
+    pub(crate) watermark: LowWatermark,
     /// Whether the node is running without peers. If so, the snapshot flags each key that may also exist on
     /// another node.
     pub(crate) is_standalone: bool,
     /// The key hash to resume from, or `None` once all entries are written.
     pub(crate) next_key_hash: Option<u64>,
-    block_count: u64,
-    entry_count: u64,
+    pub(crate) block_count: u64,
+    pub(crate) entry_count: u64,
 }
 
 /// The snapshot must be restarted, because the low watermark changed or the node entered or left standalone
@@ -49,25 +49,6 @@ impl BlockBuilder {
 }
 
 impl SnapshotWriter {
-    pub(crate) fn new(
-        started_at: Now,
-        covered_periods: Vec<Range<u64>>,
-        clock: Timestamp,
-        watermark: LowWatermark,
-        is_standalone: bool,
-    ) -> Self {
-        Self {
-            started_at,
-            retained_periods: covered_periods,
-            clock,
-            watermark,
-            is_standalone,
-            next_key_hash: Some(0),
-            block_count: 0,
-            entry_count: 0,
-        }
-    }
-
     /// Returns whether the node's state no longer matches the snapshot's header.
     pub(crate) fn is_outdated(&self, watermark: LowWatermark, is_standalone: bool) -> bool {
         self.watermark != watermark || self.is_standalone != is_standalone

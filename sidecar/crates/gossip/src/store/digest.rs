@@ -8,7 +8,7 @@ use crate::version::Version;
 /// The wrapping sum of entry hashes. Addition makes it independent of order and allows constant-time updates.
 pub(crate) type Digest = u128;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Digester {
     hasher64: SipHasher24,
     hasher128: SipHasher24Wide,
@@ -25,16 +25,8 @@ impl Digester {
     }
 
     pub(crate) fn entry_digest(&self, key_hash: u64, version: Version) -> Digest {
-        let mut bytes = [0; 32];
-        for (part, number) in bytes.as_chunks_mut::<8>().0.iter_mut().zip([
-            key_hash,
-            version.timestamp.0,
-            version.boot_id,
-            version.content_hash,
-        ]) {
-            part.copy_from_slice(&number.to_le_bytes());
-        }
-        self.hasher128.hash(&bytes).as_u128()
+        let words = [key_hash, version.timestamp.0, version.boot_id, version.content_hash];
+        self.hasher128.hash(words.map(u64::to_le_bytes).as_flattened()).as_u128()
     }
 }
 

@@ -24,9 +24,10 @@ const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Bytes that a change uses in addition to its key.
 const CHANGE_OVERHEAD_BYTES: usize = 40;
 
-#[derive(Debug)]
+#[derive(Debug, getset::CopyGetters)]
 pub(crate) struct ChangeHistory {
     /// Revision of the most recent change.
+    #[getset(get_copy = "pub(crate)")]
     revision: u64,
     global_log: ChangeLog,
     watched_prefixes: BTreeMap<Box<[u8]>, WatchedPrefix>,
@@ -64,10 +65,6 @@ impl ChangeHistory {
     /// to at least `revision`.
     pub(crate) fn resume_after_restart(&mut self, revision: u64) {
         *self = Self::new(self.revision.max(revision));
-    }
-
-    pub(crate) fn revision(&self) -> u64 {
-        self.revision
     }
 
     pub(crate) fn record_change(&mut self, key: &[u8]) {

@@ -18,23 +18,19 @@ const MAX_BLOCK_LEN: usize = 128;
 const HINTS_PER_BLOCK: usize = 4 * MAX_BLOCK_LEN;
 const MAX_HINTS: usize = 1 << 18;
 
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub(crate) struct KeyIndex {
     /// The blocks of slot IDs, each keyed by a lower bound of its keys. There is always a block for the empty
     /// key, so that every key maps to a block.
+    #[educe(Default = BTreeMap::from([(Box::default(), Vec::new())]))]
     blocks: BTreeMap<Box<[u8]>, Vec<SlotId>>,
     /// The slot that was last found for each hash of a key. It saves the cache misses of a binary search.
+    #[educe(Default = vec![Cell::new(NO_SLOT); HINTS_PER_BLOCK])]
     hints: Vec<Cell<SlotId>>,
 }
 
 impl KeyIndex {
-    pub(crate) fn new() -> Self {
-        Self {
-            blocks: BTreeMap::from([(Box::default(), Vec::new())]),
-            hints: vec![Cell::new(NO_SLOT); HINTS_PER_BLOCK],
-        }
-    }
-
     pub(crate) fn find(&self, key: &[u8], slots: &SlotArena) -> Option<SlotId> {
         let hint = &self.hints[SipHasher13::new().hash(key) as usize & (self.hints.len() - 1)];
         // The slot may have been reused since, or be vacant and have an empty key.
@@ -93,10 +89,7 @@ impl KeyIndex {
         let key = after.unwrap_or_default();
         let mut blocks = self.blocks.range::<[u8], _>((Unbounded, Included(key)));
         let first = blocks.next_back().map_or(&[][..], |(_, block)| block);
-        let skipped = match after {
-            Some(key) => first.partition_point(|id| slots.key(*id) <= key),
-            None => 0,
-        };
+        let skipped = after.map_or(0, |key| first.partition_point(|id| slots.key(*id) <= key));
         let rest = self.blocks.range::<[u8], _>((Excluded(key), Unbounded)).flat_map(|(_, block)| block);
         first[skipped..].iter().chain(rest).copied()
     }

@@ -43,8 +43,10 @@ struct Segment {
     garbage_bytes: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub(super) struct RecordLog {
+    #[educe(Default = vec![Segment::default()])]
     segments: Vec<Segment>,
     free_segments: Vec<usize>,
     /// The segment that takes new records.
@@ -54,11 +56,6 @@ pub(super) struct RecordLog {
 }
 
 impl RecordLog {
-    pub(super) fn new() -> Self {
-        let segments = vec![Segment::default()];
-        Self { segments, free_segments: Vec::new(), head: 0, live_bytes: 0, garbage_bytes: 0 }
-    }
-
     pub(super) fn get(&self, record: Record) -> &[u8] {
         &self.segments[record.segment as usize].bytes[record.range()]
     }

@@ -76,14 +76,14 @@ pub(crate) enum EntryId {
 /// Maximum entries returned by [`Store::scan_from`], unless they all share one key hash.
 const MAX_SCAN_ENTRIES: usize = 1024;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Store {
     slots: SlotArena,
     pins: Pins,
     key_index: KeyIndex,
     value_trie: DigestTrie,
     tombstones: BTreeMap<TimeWindow, TombstoneWindow>,
-    digester: Digester,
+    pub(crate) digester: Digester,
     pub(crate) generations: Generations,
     /// Total size of values, their keys and per-entry overhead.
     value_bytes: usize,
@@ -103,21 +103,7 @@ pub(crate) struct StoredEntry<'a> {
 
 impl Store {
     pub(crate) fn new(digest_key: &[u8; 16]) -> Self {
-        Self {
-            slots: SlotArena::new(),
-            pins: Pins::default(),
-            key_index: KeyIndex::new(),
-            value_trie: DigestTrie::new(),
-            tombstones: BTreeMap::new(),
-            digester: Digester::new(digest_key),
-            generations: Generations::default(),
-            value_bytes: 0,
-            all_tombstones_local_only: false,
-        }
-    }
-
-    pub(crate) fn digester(&self) -> &Digester {
-        &self.digester
+        Self { digester: Digester::new(digest_key), ..Self::default() }
     }
 
     /// Returns the total size of values, their keys and per-entry overhead.

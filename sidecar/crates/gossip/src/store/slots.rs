@@ -19,14 +19,18 @@ const SLOTS_PER_PAGE: usize = 4096;
 /// the value has been removed.
 const VACANT_POSITION: u32 = 0;
 
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub(crate) struct Slot {
+    #[educe(Default = NO_SLOT)]
     id: SlotId,
     /// The key followed by the value.
     record: Record,
     pub(crate) key_hash: u64,
+    #[educe(Default = Version::NONE)]
     pub(crate) version: Version,
     /// The next slot in the same trie leaf.
+    #[educe(Default = NO_SLOT)]
     pub(crate) next: SlotId,
     key_length: u16,
     /// This is a local write that no peer has acknowledged yet.
@@ -39,27 +43,16 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    fn vacant() -> Self {
-        Self {
-            id: NO_SLOT,
-            record: Record::default(),
-            key_hash: 0,
-            version: Version::NONE,
-            next: NO_SLOT,
-            key_length: 0,
-            is_unacknowledged: false,
-            is_local_only: false,
-            is_transient: Cell::new(false),
-        }
-    }
-
     pub(crate) fn data_len(&self) -> usize {
         self.record.len()
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub(crate) struct SlotArena {
+    // Let the first page grow on demand, so that a small store uses little memory.
+    #[educe(Default = vec![vec![Slot::default()]])]
     pages: Vec<Vec<Slot>>,
     /// The position in `pages` of each ID's slot.
     positions: Vec<u32>,
@@ -70,17 +63,6 @@ pub(crate) struct SlotArena {
 }
 
 impl SlotArena {
-    pub(crate) fn new() -> Self {
-        Self {
-            // Let the first page grow on demand, so that a small store uses little memory.
-            pages: vec![vec![Slot::vacant()]],
-            positions: Vec::new(),
-            free_ids: Vec::new(),
-            log: RecordLog::new(),
-            discarded_bytes: 0,
-        }
-    }
-
     pub(crate) fn key(&self, id: SlotId) -> &[u8] {
         self.key_and_value(id).0
     }
@@ -108,7 +90,7 @@ impl SlotArena {
         let record = self.log.append(id, &[key, value]);
         // The length fits, because every input path rejects longer keys.
         let key_length = key.len() as u16;
-        let slot = Slot { id, record, key_hash, version, key_length, ..Slot::vacant() };
+        let slot = Slot { id, record, key_hash, version, key_length, ..Slot::default() };
         self.pages[position / SLOTS_PER_PAGE].push(slot);
         id
     }

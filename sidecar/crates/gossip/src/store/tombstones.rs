@@ -29,13 +29,15 @@ pub(crate) const fn tombstone_size_with_overhead(key: &[u8]) -> usize {
 }
 
 /// The tombstones of one time window.
-#[derive(Debug)]
+#[derive(Debug, getset::CopyGetters)]
 pub(super) struct TombstoneWindow {
     window: TimeWindow,
     /// The tombstone blocks, each keyed by a lower bound of its key hashes. There is always a block with the
     /// key 0, so that every hash maps to a block.
     blocks: BTreeMap<u64, TombstoneBlock>,
+    #[getset(get_copy = "pub(super)")]
     summary: SubtreeSummary,
+    #[getset(get_copy = "pub(super)")]
     bytes: usize,
 }
 
@@ -76,14 +78,6 @@ impl TombstoneWindow {
     pub(super) fn new(window: TimeWindow) -> Self {
         let blocks = BTreeMap::from([(0, TombstoneBlock::default())]);
         Self { window, blocks, summary: SubtreeSummary::default(), bytes: 0 }
-    }
-
-    pub(super) fn summary(&self) -> SubtreeSummary {
-        self.summary
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
     }
 
     /// Inserts a tombstone. The key must not already have one in this window.

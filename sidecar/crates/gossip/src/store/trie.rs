@@ -71,8 +71,10 @@ impl HashPrefix {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 pub(crate) struct DigestTrie {
+    #[educe(Default = EMPTY_LEAF)]
     root: TrieNode,
 }
 
@@ -98,10 +100,6 @@ const EMPTY_LEAF: TrieNode =
     TrieNode::Leaf { summary: SubtreeSummary { digest: 0, count: 0 }, first_slot: NO_SLOT };
 
 impl DigestTrie {
-    pub(crate) fn new() -> Self {
-        Self { root: EMPTY_LEAF }
-    }
-
     pub(crate) fn summary(&self) -> SubtreeSummary {
         self.root.summary()
     }

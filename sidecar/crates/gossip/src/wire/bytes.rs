@@ -4,16 +4,12 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DecodeError;
 
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub(crate) struct ByteReader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> ByteReader<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes }
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
@@ -44,9 +40,7 @@ impl<'a> ByteReader<'a> {
         for shift in (0..64).step_by(7) {
             let byte = self.read_u8()?;
             let bits = u64::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
-                return Err(DecodeError);
-            }
+            (shift != 63 || bits <= 1).ok_or(DecodeError)?;
             number |= bits << shift;
             if byte & 0x80 == 0 {
                 return Ok(number);

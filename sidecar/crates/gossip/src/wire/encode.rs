@@ -6,6 +6,7 @@ use super::{
     entries::EntryBatch,
     frame::{DigestQuery, Hello, LowWatermark, NodeInfo, kind, write_child_digests},
     handover::ShareOffer,
+    order::Field,
     order::{OrderMessage, Term},
 };
 use crate::{clock::Timestamp, store::Digest, version::Version};

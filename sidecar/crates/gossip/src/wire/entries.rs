@@ -21,21 +21,17 @@ pub(crate) struct WireEntry<'a> {
 }
 
 /// A value's time to live, as encoded in frames and snapshots.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_ctor::ctor)]
 pub(crate) struct Ttl {
     /// The TTL that the client requested.
     pub(crate) total: Duration,
     /// The time until the value expires. It is relative, so that clock skew does not affect it. A stored
     /// snapshot may lack it.
+    #[ctor(default)]
     pub(crate) remaining: Option<Duration>,
     /// Timestamp and boot ID of the write that first stored the value. Renewing the TTL does not change them.
+    #[ctor(default)]
     pub(crate) original_write: Option<(Timestamp, u64)>,
-}
-
-impl Ttl {
-    pub(crate) fn new(total: Duration) -> Self {
-        Self { total, remaining: None, original_write: None }
-    }
 }
 
 /// Tag of the TTL list. Sections that newer releases add after the entries use other tags.
@@ -49,9 +45,7 @@ impl<'a> WireEntry<'a> {
     pub(crate) fn read(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
         let key = reader.read_bytes(MAX_KEY_LEN)?;
         let timestamp = Timestamp(reader.read_u64()?);
-        if key.is_empty() || timestamp > Timestamp::MAX {
-            return Err(DecodeError);
-        }
+        (!key.is_empty() && timestamp <= Timestamp::MAX).ok_or(DecodeError)?;
         let boot_id = reader.read_u64()?;
         let value = match reader.read_len(MAX_VALUE_LEN + 1)? {
             0 => None,
@@ -106,9 +100,10 @@ impl<'a> From<StoredEntry<'a>> for WireEntry<'a> {
 }
 
 /// Accumulates encoded entries, up to the capacity of one frame.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, getset::CopyGetters)]
 pub(crate) struct EntryBatch {
     bytes: Vec<u8>,
+    #[getset(get_copy = "pub(crate)")]
     count: usize,
     /// The index and TTL of each entry that expires.
     ttls: Vec<(usize, Ttl)>,
@@ -134,10 +129,6 @@ impl EntryBatch {
         self.ttls.extend(item.ttl.map(|ttl| (self.count, ttl)));
         self.count += 1;
         true
-    }
-
-    pub(crate) fn count(&self) -> usize {
-        self.count
     }
 
     pub(crate) fn write(&self, frame: &mut Vec<u8>) {

@@ -7,7 +7,7 @@ use super::{
     bytes::{ByteReader, DecodeError, EncodeExt},
     entries::WireEntry,
     handover::ShareOffer,
-    order::{OrderMessage, Term},
+    order::{Field, OrderMessage, Term},
 };
 use crate::{
     clock::Timestamp,
@@ -182,9 +182,7 @@ impl<'a> Frame<'a> {
         let reader = &mut ByteReader::new(bytes);
         let kind = reader.read_u8()?;
         let clock = Timestamp(reader.read_u64()?);
-        if clock > Timestamp::MAX {
-            return Err(DecodeError);
-        }
+        (clock <= Timestamp::MAX).ok_or(DecodeError)?;
         if kind == kind::HELLO {
             return Ok((clock, Some(Self::Hello(Hello::read(reader)?))));
         }
@@ -261,9 +259,7 @@ impl<'a> Hello<'a> {
 impl LowWatermark {
     pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
         let window = u32::try_from(reader.read_varint()?).map_err(|_| DecodeError)?;
-        if TimeWindow(window) > TimeWindow::containing(Timestamp::MAX) {
-            return Err(DecodeError);
-        }
+        (TimeWindow(window) <= TimeWindow::containing(Timestamp::MAX)).ok_or(DecodeError)?;
         Ok(Self {
             window: TimeWindow(window),
             proposer_boot_id: if window == 0 { 0 } else { reader.read_u64()? },

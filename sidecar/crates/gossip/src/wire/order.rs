@@ -102,160 +102,125 @@ pub(crate) struct EffectsPart<'a> {
     pub(crate) removed: &'a [u8],
 }
 
-mod tag {
-    pub(super) const PING: u8 = 1;
-    pub(super) const REPORT: u8 = 2;
-    pub(super) const LEAD: u8 = 3;
-    pub(super) const EFFECTS: u8 = 4;
-    pub(super) const FRAGMENT: u8 = 5;
-    pub(super) const REQUEST: u8 = 6;
-    pub(super) const REPLY: u8 = 7;
-    pub(super) const FAILURE: u8 = 8;
-    pub(super) const RESIGN: u8 = 9;
-    pub(super) const STRANDED: u8 = 10;
-    pub(super) const SUBSCRIBERS: u8 = 11;
+/// A part of a message, with its encoding.
+pub(super) trait Field<'a>: Sized {
+    fn read(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError>;
+    fn write(self, frame: &mut Vec<u8>);
 }
 
-impl<'a> OrderMessage<'a> {
-    /// Returns `None` for a message that is unknown to this release.
-    pub(super) fn read(reader: &mut ByteReader<'a>) -> Result<Option<Self>, DecodeError> {
-        Ok(Some(match reader.read_u8()? {
-            tag::PING => Self::Ping { sent_at_millis: read_number(reader)? },
-            tag::REPORT => Self::Report(Report {
-                position: Position::read(reader)?,
-                applied: read_optional(reader, read_number)?,
-                ping_sent_at_millis: read_optional(reader, read_number)?,
-                is_synced: read_flag(reader)?,
-                is_stopping: read_flag(reader)?,
-                hears_primary: read_flag(reader)?,
-            }),
-            tag::LEAD => Self::Lead(Lead {
-                base: read_optional(reader, Position::read)?,
-                sent: read_number(reader)?,
-                latest: read_number(reader)?,
-                is_awaited: read_flag(reader)?,
-            }),
-            tag::EFFECTS => Self::Effects(EffectsPart {
-                sequence: read_number(reader)?,
-                is_last: read_flag(reader)?,
-                written_at_millis: read_number(reader)?,
-                entries: read_bytes(reader)?,
-                message: read_bytes(reader)?,
-                removed: read_bytes(reader)?,
-            }),
-            tag::FRAGMENT => Self::Fragment(read_bytes(reader)?),
-            tag::REQUEST => Self::Request {
-                id: read_number(reader)?,
-                waits_for_peers: read_flag(reader)?,
-                bytes: read_bytes(reader)?,
-            },
-            tag::REPLY => Self::Reply {
-                id: read_number(reader)?,
-                sequence: read_number(reader)?,
-                is_committed: read_flag(reader)?,
-                bytes: read_bytes(reader)?,
-            },
-            tag::FAILURE => Self::Failure { id: read_number(reader)?, has_run: read_flag(reader)? },
-            tag::RESIGN => {
-                Self::Resign { is_to_successor: read_flag(reader)?, delay_millis: read_number(reader)? }
+/// Encodes each message as its tag, followed by its fields in the listed order.
+macro_rules! encode_messages {
+    ($($tag:literal => $variant:ident $(($value:ident))? $({ $($field:ident),+ })?,)+) => {
+        impl<'a> OrderMessage<'a> {
+            /// Returns `None` for a message that is unknown to this release.
+            pub(super) fn read(reader: &mut ByteReader<'a>) -> Result<Option<Self>, DecodeError> {
+                Ok(Some(match reader.read_u8()? {
+                    $($tag => {
+                        $(let $value = Field::read(reader)?;)?
+                        Self::$variant $(($value))? $({ $($field: Field::read(reader)?),+ })?
+                    })+
+                    _ => return Ok(None),
+                }))
             }
-            tag::STRANDED => Self::Stranded,
-            tag::SUBSCRIBERS => Self::Subscribers { count: read_number(reader)?, topic: read_bytes(reader)? },
-            _ => return Ok(None),
-        }))
-    }
 
-    pub(super) fn write(&self, frame: &mut Vec<u8>) {
-        match *self {
-            Self::Ping { sent_at_millis } => write_numbers(frame, [tag::PING.into(), sent_at_millis]),
-            Self::Report(report) => {
-                frame.push(tag::REPORT);
-                report.position.write(frame);
-                for number in [report.applied, report.ping_sent_at_millis] {
-                    frame.push(number.is_some().into());
-                    write_numbers(frame, number);
+            pub(super) fn write(&self, frame: &mut Vec<u8>) {
+                match *self {
+                    $(Self::$variant $(($value))? $({ $($field),+ })? => {
+                        frame.push($tag);
+                        $($value.write(frame);)?
+                        $($($field.write(frame);)+)?
+                    })+
                 }
-                frame.extend([report.is_synced, report.is_stopping, report.hears_primary].map(u8::from));
-            }
-            Self::Lead(lead) => {
-                frame.extend([tag::LEAD, lead.base.is_some().into()]);
-                lead.base.inspect(|base| base.write(frame));
-                write_numbers(frame, [lead.sent, lead.latest, lead.is_awaited.into()]);
-            }
-            Self::Effects(part) => {
-                frame.push(tag::EFFECTS);
-                write_numbers(frame, [part.sequence, part.is_last.into(), part.written_at_millis]);
-                frame.put_bytes(part.entries);
-                frame.put_bytes(part.message);
-                frame.put_bytes(part.removed);
-            }
-            Self::Fragment(bytes) => {
-                frame.push(tag::FRAGMENT);
-                frame.put_bytes(bytes);
-            }
-            Self::Request { id, waits_for_peers, bytes } => {
-                write_numbers(frame, [tag::REQUEST.into(), id, waits_for_peers.into()]);
-                frame.put_bytes(bytes);
-            }
-            Self::Reply { id, sequence, is_committed, bytes } => {
-                write_numbers(frame, [tag::REPLY.into(), id, sequence, is_committed.into()]);
-                frame.put_bytes(bytes);
-            }
-            Self::Failure { id, has_run } => write_numbers(frame, [tag::FAILURE.into(), id, has_run.into()]),
-            Self::Resign { is_to_successor, delay_millis } => {
-                write_numbers(frame, [tag::RESIGN.into(), is_to_successor.into(), delay_millis]);
-            }
-            Self::Stranded => frame.push(tag::STRANDED),
-            Self::Subscribers { topic, count } => {
-                write_numbers(frame, [tag::SUBSCRIBERS.into(), count]);
-                frame.put_bytes(topic);
             }
         }
-    }
+    };
 }
 
-impl Term {
-    pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { number: read_number(reader)?, primary: reader.read_u64()? })
+encode_messages! {
+    1 => Ping { sent_at_millis },
+    2 => Report(report),
+    3 => Lead(lead),
+    4 => Effects(part),
+    5 => Fragment(bytes),
+    6 => Request { id, waits_for_peers, bytes },
+    7 => Reply { id, sequence, is_committed, bytes },
+    8 => Failure { id, has_run },
+    9 => Resign { is_to_successor, delay_millis },
+    10 => Stranded,
+    11 => Subscribers { count, topic },
+}
+
+/// Encodes each struct as its fields in the listed order.
+macro_rules! encode_structs {
+    ($($type:ty { $($field:ident),+ })+) => {$(
+        impl<'a> Field<'a> for $type {
+            fn read(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
+                Ok(Self { $($field: Field::read(reader)?),+ })
+            }
+
+            fn write(self, frame: &mut Vec<u8>) {
+                $(self.$field.write(frame);)+
+            }
+        }
+    )+};
+}
+
+encode_structs! {
+    Position { term, sequence }
+    Report { position, applied, ping_sent_at_millis, is_synced, is_stopping, hears_primary }
+    Lead { base, sent, latest, is_awaited }
+    EffectsPart<'a> { sequence, is_last, written_at_millis, entries, message, removed }
+}
+
+impl Field<'_> for Term {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { number: u64::read(reader)?, primary: reader.read_u64()? })
     }
 
-    pub(super) fn write(self, frame: &mut Vec<u8>) {
+    fn write(self, frame: &mut Vec<u8>) {
         frame.put_varint(self.number);
         frame.put_u64_le(self.primary);
     }
 }
 
-impl Position {
+impl Field<'_> for u64 {
+    /// Reads a count or a time. The limit keeps arithmetic on it from overflowing.
     fn read(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { term: Term::read(reader)?, sequence: read_number(reader)? })
+        Some(reader.read_varint()?).filter(|number| *number < 1 << 56).ok_or(DecodeError)
     }
 
     fn write(self, frame: &mut Vec<u8>) {
-        self.term.write(frame);
-        frame.put_varint(self.sequence);
+        frame.put_varint(self);
     }
 }
 
-/// Reads a count or a time. The limit keeps arithmetic on it from overflowing.
-fn read_number(reader: &mut ByteReader<'_>) -> Result<u64, DecodeError> {
-    Some(reader.read_varint()?).filter(|number| *number < 1 << 56).ok_or(DecodeError)
+impl Field<'_> for bool {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
+        Ok(reader.read_u8()? != 0)
+    }
+
+    fn write(self, frame: &mut Vec<u8>) {
+        frame.push(self.into());
+    }
 }
 
-fn read_flag(reader: &mut ByteReader<'_>) -> Result<bool, DecodeError> {
-    Ok(reader.read_u8()? != 0)
+impl<'a> Field<'a> for &'a [u8] {
+    fn read(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
+        reader.read_bytes(super::MAX_FRAME_LEN)
+    }
+
+    fn write(self, frame: &mut Vec<u8>) {
+        frame.put_bytes(self);
+    }
 }
 
-fn read_bytes<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], DecodeError> {
-    reader.read_bytes(super::MAX_FRAME_LEN)
-}
+impl<'a, T: Field<'a>> Field<'a> for Option<T> {
+    fn read(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
+        bool::read(reader)?.then(|| T::read(reader)).transpose()
+    }
 
-fn read_optional<'a, T>(
-    reader: &mut ByteReader<'a>,
-    read: impl Fn(&mut ByteReader<'a>) -> Result<T, DecodeError>,
-) -> Result<Option<T>, DecodeError> {
-    read_flag(reader)?.then(|| read(reader)).transpose()
-}
-
-fn write_numbers(frame: &mut Vec<u8>, numbers: impl IntoIterator<Item = u64>) {
-    numbers.into_iter().for_each(|number| frame.put_varint(number));
+    fn write(self, frame: &mut Vec<u8>) {
+        self.is_some().write(frame);
+        self.into_iter().for_each(|value| value.write(frame));
+    }
 }

@@ -32,9 +32,7 @@ impl FrameReader {
         let rest = &self.buffer[self.consumed..];
         let Some((length, rest)) = rest.split_first_chunk::<LENGTH_PREFIX_BYTES>() else { return Ok(None) };
         let length = u32::from_le_bytes(*length) as usize;
-        if length > MAX_FRAME_LEN {
-            return Err(FrameTooLarge);
-        }
+        (length <= MAX_FRAME_LEN).ok_or(FrameTooLarge)?;
         let Some(frame) = rest.get(..length) else { return Ok(None) };
         let frame = frame.to_vec();
         self.consumed += LENGTH_PREFIX_BYTES + length;

@@ -74,7 +74,7 @@ pub(super) struct CachedResponseParts<'a> {
     pub(super) age: Option<Duration>,
     /// Replaces the stored `Date`. S3 clients set their clocks by that header.
     pub(super) date: Option<SystemTime>,
-    pub(super) cache_status: &'static str,
+    pub(super) cache_status: &'a str,
     pub(super) request: &'a RequestHead,
 }
 

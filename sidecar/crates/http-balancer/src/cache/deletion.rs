@@ -1,11 +1,8 @@
 //! Parses S3 `DeleteObjects` requests, whose body lists up to 1,000 object keys. Performs no I/O.
 
-use quick_xml::{
-    Reader,
-    escape::resolve_xml_entity,
-    events::{BytesRef, Event},
-    name::LocalName,
-};
+use quick_xml::{Reader, events::Event};
+
+use super::xml;
 
 /// Maximum number of bytes of a `DeleteObjects` body to inspect. This is enough for 1,000 keys of 1 KiB each,
 /// including XML tags and escapes.
@@ -13,22 +10,7 @@ pub(super) const MAX_BODY_BYTES: usize = 4 << 20;
 
 /// Returns the text of each `Key` element, stopping at the first XML error.
 pub(super) fn object_names(body: &[u8]) -> impl Iterator<Item = String> {
-    let mut reader = Reader::from_reader(body);
-    reader.config_mut().allow_dangling_amp = true;
-    std::iter::from_fn(move || {
-        let mut key: Option<String> = None;
-        loop {
-            match (reader.read_event().ok()?, &mut key) {
-                (Event::Start(tag), _) if is_key_element(tag.local_name()) => key = Some(String::new()),
-                (Event::End(tag), Some(_)) if is_key_element(tag.local_name()) => return key,
-                (Event::Text(text), Some(key)) => key.push_str(&text.xml10_content()),
-                (Event::CData(text), Some(key)) => key.push_str(&text.xml10_content()),
-                (Event::GeneralRef(reference), Some(key)) => key.push_str(&resolve_reference(&reference)),
-                (Event::Eof, _) => return None,
-                _ => {}
-            }
-        }
-    })
+    xml::element_texts(body, &["Key"]).map(|(_, key)| key)
 }
 
 /// Returns `true` if `body` parses up to the end of its list, so that [`object_names`] misses no object.
@@ -41,18 +23,6 @@ pub(super) fn is_complete(body: &[u8]) -> bool {
             Ok(_) => {}
         }
     }
-}
-
-fn is_key_element(name: LocalName<'_>) -> bool {
-    name.into_inner() == "Key"
-}
-
-/// Resolves an XML character or entity reference, such as `&amp;`. An unknown reference is returned
-/// unchanged.
-fn resolve_reference(reference: &BytesRef<'_>) -> String {
-    let character = reference.resolve_char_ref().ok().flatten().map(String::from);
-    let entity = || resolve_xml_entity(reference).map(str::to_owned);
-    character.or_else(entity).unwrap_or_else(|| format!("&{};", &**reference))
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ use super::{
     control::{CacheControl, is_one_of, split_list},
     grant_table::{Grant, GrantTable},
     key,
+    path::canonicalize,
     record::ObjectRecord,
     revocations::Revocations,
     signing::{Principal, SIGNATURE_HEADERS},
@@ -131,7 +132,10 @@ impl Grants {
         }
         let mut hasher = self.hasher.build_hasher();
         let peer = peer.map(|peer| (&peer.subject, &peer.uris, &peer.dns_names));
-        (salt.0, peer, principal, request.host(), request.path()).hash(&mut hasher);
+        // A prefetch cannot know how its client will encode a name.
+        let (path, query) = key::split_target(request.path());
+        let path = if principal.is_some() { canonicalize(path) } else { path.into() };
+        (salt.0, peer, principal, request.host(), path, query).hash(&mut hasher);
         let added = parse_header_lines(added_lines);
         let is_replaced = |name: &[u8]| principal.is_some() && is_one_of(name, &SIGNATURE_HEADERS);
         for (name, value) in request.fields.end_to_end().filter(|(name, _)| !is_replaced(name)).chain(added) {

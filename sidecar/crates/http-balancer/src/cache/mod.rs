@@ -22,6 +22,7 @@ mod immutable;
 mod key;
 mod parts;
 mod path;
+mod prefetch;
 mod public;
 mod range_readers;
 mod reason;
@@ -33,10 +34,12 @@ mod small;
 mod storage;
 mod stripes;
 mod trust;
+mod uploads;
 mod vary;
 mod version;
 mod volatility;
 mod write_scope;
+mod xml;
 
 use std::{
     io,
@@ -53,6 +56,7 @@ use quick_cache::sync::Cache as Map;
 use sidecar_base::problem::Problem;
 use sidecar_net::limits::LogThrottle;
 use sidecar_s3_cache::CacheKey;
+use tokio::sync::Semaphore;
 
 pub(crate) use self::key::is_signed;
 pub use self::storage::CacheRegistry;
@@ -63,14 +67,17 @@ use self::{
     hit_rate::{CacheTotals, HitRateMonitor, MissCounters},
     immutable::ImmutablePaths,
     parts::KnownParts,
+    prefetch::Prefetcher,
     public::PublicPrefixes,
     range_readers::RangeReaders,
+    request::CacheAction,
     signing::SignedSites,
     storage::{ProblemSource, Storage},
     trust::RevalidationTrust,
+    uploads::Uploads,
 };
 pub(super) use self::{
-    forward::{CacheCall, forward},
+    forward::{CacheCall, ListenerParts, forward},
     reason::MissReason,
     request::CacheRequest,
 };
@@ -80,9 +87,13 @@ use super::{
     context::RequestContext,
     metrics::{AbortCause, CacheCounters, CacheResult},
     sign::FillKey,
+    upstream::read::OriginPace,
 };
 
 const MAX_RECENT_WRITES: usize = 4096;
+const MAX_OBJECT_SIZES: usize = 1024;
+/// Limits the pieces and prefetches in flight, each of which holds a connection and its buffers.
+const MAX_ADDED_REQUESTS: usize = 32;
 
 /// A listener's cache.
 pub(super) struct HttpCacheLayer {
@@ -99,6 +110,12 @@ pub(super) struct HttpCacheLayer {
     trust: RevalidationTrust,
     pending_misses: PendingMisses,
     parts: KnownParts,
+    pace: Arc<OriginPace>,
+    /// The sizes that recent HEADs have shown.
+    object_sizes: Map<CacheKey, u64>,
+    added_requests: Arc<Semaphore>,
+    prefetcher: Prefetcher,
+    uploads: Uploads,
     authorized_reads: AuthorizedReads,
     reserved_stripes: ReservedStripes,
     log_throttle: LogThrottle,
@@ -149,6 +166,11 @@ impl HttpCacheLayer {
             trust: RevalidationTrust::new(),
             pending_misses: PendingMisses::new(),
             parts: KnownParts::new(),
+            pace: Arc::default(),
+            object_sizes: Map::new(MAX_OBJECT_SIZES),
+            added_requests: Arc::new(Semaphore::new(MAX_ADDED_REQUESTS)),
+            prefetcher: Prefetcher::new(),
+            uploads: Uploads::new(),
             authorized_reads: AuthorizedReads::new(),
             reserved_stripes: ReservedStripes::default(),
             abort_log_throttles: Default::default(),
@@ -188,7 +210,11 @@ impl HttpCacheLayer {
                 || is_public
                 || grant_lifetime.is_some()
                 || key::is_signed(request));
-        let cache_request = is_relevant
+        let is_listing = self.signed_sites.is_some()
+            && !self.immutable_paths.is_empty()
+            && !is_public
+            && prefetch::is_listing(request);
+        let cache_request = (is_relevant && !is_listing)
             .then(|| CacheRequest::classify(request, &self.storage.origin.id(), min_range_len, is_public))
             .flatten()
             .filter(|cache_request| !is_connection_authenticated || cache_request.is_write());
@@ -196,6 +222,14 @@ impl HttpCacheLayer {
             let reason = if is_open { MissReason::UncacheableRequest } else { MissReason::Disabled };
             self.record_result(context, CacheResult::Bypass);
             self.record_reason(context, reason);
+            let action = if is_listing { CacheAction::List } else { CacheAction::UploadPart };
+            return (is_listing || is_open && request.method() == b"PUT").then(|| {
+                CacheRequest::new(
+                    key::for_object(request.host(), path, &self.storage.origin.id()),
+                    action,
+                    false,
+                )
+            });
         }
         cache_request.map(|cache_request| CacheRequest { grant_lifetime, ..cache_request })
     }
@@ -254,6 +288,8 @@ impl HttpCacheLayer {
     /// Evicts an object that was written through this listener.
     fn record_write(&self, key: CacheKey) {
         self.recent_writes.insert(key, Instant::now());
+        self.uploads.forget(&key);
+        self.object_sizes.remove(&key);
         self.storage.evict(key);
     }
 

@@ -3,54 +3,52 @@
 
 use crate::metrics::CacheResult;
 
-crds::named_enum! {
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum MissReason {
-        // The cache does not try to serve the request.
-        /// No tier is open.
-        Disabled,
-        /// A write, a listing, a HEAD, a conditional request and so on.
-        UncacheableRequest,
-        /// A range that the origin serves as fast as the bucket.
-        SmallRange,
+#[crds::apply(crds::named_enum!)]
+pub(crate) enum MissReason {
+    // The cache does not try to serve the request.
+    /// No tier is open.
+    Disabled,
+    /// A write, a listing, a HEAD, a conditional request and so on.
+    UncacheableRequest,
+    /// A range that the origin serves as fast as the bucket.
+    SmallRange,
 
-        // The cache has no response that it may serve.
-        /// As far as the cache remembers.
-        FirstRead,
-        /// The object was read before, but it was evicted or its fill was abandoned.
-        NotKept,
-        Changed,
-        /// A response without a strong ETag is no longer fresh.
-        Expired,
-        PartlyCached,
-        /// The request's headers or signature rule out the cached response.
-        RequestHeaders,
-        /// Too many other reads from the store are in progress.
-        Busy,
-        StoreDown,
-        /// The backend's 304 does not show that the caller may read the object.
-        Untrusted304,
+    // The cache has no response that it may serve.
+    /// As far as the cache remembers.
+    FirstRead,
+    /// The object was read before, but it was evicted or its fill was abandoned.
+    NotKept,
+    Changed,
+    /// A response without a strong ETag is no longer fresh.
+    Expired,
+    PartlyCached,
+    /// The request's headers or signature rule out the cached response.
+    RequestHeaders,
+    /// Too many other reads from the store are in progress.
+    Busy,
+    StoreDown,
+    /// The backend's 304 does not show that the caller may read the object.
+    Untrusted304,
 
-        // The response cannot be stored.
-        /// Another status below 400, such as a redirect.
-        UncacheableStatus,
-        UnknownLength,
-        UnknownRange,
-        TooSmall,
-        TooLarge,
-        NoValidator,
-        /// `Cache-Control` has `no-store` or `private`.
-        NoStore,
-        /// The response is specific to its caller.
-        Private,
-        KmsEncrypted,
-        RecentlyModified,
+    // The response cannot be stored.
+    /// Another status below 400, such as a redirect.
+    UncacheableStatus,
+    UnknownLength,
+    UnknownRange,
+    TooSmall,
+    TooLarge,
+    NoValidator,
+    /// `Cache-Control` has `no-store` or `private`.
+    NoStore,
+    /// The response is specific to its caller.
+    Private,
+    KmsEncrypted,
+    RecentlyModified,
 
-        // The origin did not supply the object.
-        Denied,
-        OriginError,
-        NoResponse,
-    }
+    // The origin did not supply the object.
+    Denied,
+    OriginError,
+    NoResponse,
 }
 
 impl MissReason {

@@ -16,21 +16,27 @@ const CONDITIONAL_HEADERS: [&str; 4] =
 const SSE_C_HEADER: &str = "x-amz-server-side-encryption-customer-algorithm";
 
 /// A request that involves the cache.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_ctor::ctor)]
+#[ctor(pub(super) new)]
 pub(crate) struct CacheRequest {
     pub(super) key: CacheKey,
     pub(super) action: CacheAction,
     /// Whether the response may be served without revalidation.
     pub(super) is_public: bool,
     /// How long the origin's decision about this read may be repeated, if at all.
+    #[ctor(default)]
     pub(super) grant_lifetime: Option<Duration>,
     /// Set for a read from the group that may be split.
+    #[ctor(default)]
     pub(super) striped_read: Option<StripedRead>,
     /// Whether the read comes from a sidecar that understands a paused response.
+    #[ctor(default)]
     pub(super) can_pause: bool,
     /// Set if another sidecar has signed the read as its pod. The claim holds only within that pod's ServiceAccount.
+    #[ctor(default)]
     pub(super) claimed_principal: Option<Principal>,
     /// Whether the read comes from a sidecar with this one's ServiceAccount.
+    #[ctor(default)]
     pub(super) is_from_own_account: bool,
 }
 
@@ -51,6 +57,10 @@ pub(super) enum CacheAction {
     BatchDelete,
     /// A form upload, which names the object in one of its fields.
     FormUpload,
+    /// A listing, which tells the predictor about files.
+    List,
+    /// A part of a multipart upload, which may be kept.
+    UploadPart,
 }
 
 /// The byte range that a request asks for.
@@ -104,19 +114,6 @@ impl CacheRequest {
             },
         };
         Some(Self::new(key, action, public))
-    }
-
-    fn new(key: CacheKey, action: CacheAction, is_public: bool) -> Self {
-        Self {
-            key,
-            action,
-            is_public,
-            grant_lifetime: None,
-            striped_read: None,
-            can_pause: false,
-            claimed_principal: None,
-            is_from_own_account: false,
-        }
     }
 
     /// Returns `true` if the request modifies objects. The cache must see such requests from every client.

@@ -24,11 +24,14 @@ pub(super) const PAUSE_HEADER: &str = "sidecar-cache-pause";
 pub(super) const PROGRESS_HEADER: &str = "sidecar-cache-progress";
 /// The address of a member that has served an earlier stripe, and so can vouch for the read.
 pub(super) const VOUCHER_HEADER: &str = "sidecar-cache-voucher";
+/// The length of a read that is only a prefetch. A member declines it rather than evict anything.
+pub(super) const PREFETCH_HEADER: &str = "sidecar-cache-prefetch";
 /// The request headers that are meant for a member, and never for the origin.
-pub(crate) const MEMBER_HEADERS: [&str; 8] = [
+pub(crate) const MEMBER_HEADERS: [&str; 9] = [
     GROUP_HEADER,
     MAX_AGE_HEADER,
     PAUSE_HEADER,
+    PREFETCH_HEADER,
     PRINCIPAL_HEADER,
     PROGRESS_HEADER,
     READ_HEADER,

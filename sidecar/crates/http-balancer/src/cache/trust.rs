@@ -10,6 +10,7 @@ use std::{
 };
 
 use crds::names::aws::is_s3_host;
+use itertools::Itertools;
 use quick_cache::sync::Cache as Map;
 use sidecar_base::problem::Problem;
 use sidecar_core::balance::{Backend, stable_hash};
@@ -157,11 +158,8 @@ impl RevalidationTrust {
     /// Returns a problem for each backend whose 304 responses are not trusted.
     pub(super) fn problems(&self) -> Vec<Problem> {
         let current = self.verdicts.iter().filter(|(_, recorded)| recorded.is_current());
-        let mut problems: Vec<_> =
-            current.filter_map(|(_, recorded)| recorded.problem.as_deref().cloned()).collect();
-        problems.sort_unstable_by(|one, other| one.message.cmp(&other.message));
-        problems.dedup();
-        problems
+        let problems = current.filter_map(|(_, recorded)| recorded.problem.as_deref().cloned());
+        problems.sorted_unstable_by(|one, other| one.message.cmp(&other.message)).dedup().collect()
     }
 }
 

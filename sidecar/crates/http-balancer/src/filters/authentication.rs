@@ -7,7 +7,7 @@ use std::{
 
 use sidecar_auth::{AuthCheck, AuthContext, AuthDecision, AuthMethod, StoredSession};
 use sidecar_http_types::{
-    message::RequestHead,
+    message::{RequestHead, write_header_line},
     peer::{DownstreamPeer, OriginalClient},
     reply::Rejection,
 };
@@ -99,9 +99,7 @@ pub(super) fn on_request<'a>(filters: &'a Filters, context: &mut FilterContext<'
     };
     let client = match check {
         AuthCheck::Ready(AuthDecision::Allow(client)) => client,
-        AuthCheck::Ready(AuthDecision::Deny(rejection)) => {
-            return FilterAction::Respond(FilterResponse::Rejection(rejection));
-        }
+        AuthCheck::Ready(AuthDecision::Deny(rejection)) => return FilterAction::reject(rejection),
         AuthCheck::Ready(AuthDecision::Respond(response)) => {
             return FilterAction::Respond(FilterResponse::Local(response));
         }
@@ -112,20 +110,16 @@ pub(super) fn on_request<'a>(filters: &'a Filters, context: &mut FilterContext<'
         }
     };
     if let Err(rejection) = authenticator.check_signed_headers(context.request, &client) {
-        return FilterAction::Respond(FilterResponse::Rejection(rejection));
+        return FilterAction::reject(rejection);
     }
     let changes = &mut *context.changes;
     if let Some(cookies) = authenticator.upstream_cookies(context.request) {
         if context.request.signature().covers(b"cookie") {
-            return FilterAction::Respond(FilterResponse::Rejection(Rejection::SignedHeaderConflict {
-                field: "Cookie".to_owned(),
-            }));
+            return FilterAction::reject(Rejection::SignedHeaderConflict { field: "Cookie".to_owned() });
         }
         changes.removed_headers.push("cookie");
         if !cookies.is_empty() {
-            [b"Cookie: ", &cookies[..], b"\r\n"]
-                .iter()
-                .for_each(|part| changes.added_headers.extend_from_slice(part));
+            write_header_line(&mut changes.added_headers, "Cookie", cookies);
         }
     }
     changes.removed_headers.extend(client.replaced_header);

@@ -82,7 +82,7 @@ pub(super) fn on_request(proxies: &TrustedProxies, context: &mut FilterContext<'
 /// Parses an `X-Forwarded-For` entry. Some proxies include the port.
 fn parse_forwarded_address(entry: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(entry).ok()?;
-    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+    let bare = text.strip_circumfix('[', ']').unwrap_or(text);
     let address = bare.parse().ok().or_else(|| text.parse().ok().map(|address: SocketAddr| address.ip()));
     address.map(|address: IpAddr| address.to_canonical())
 }

@@ -4,11 +4,11 @@
 //! listener a request came through.
 
 use sidecar_http_types::{
-    message::{CLIENT_ID_HEADER, is_equivalent_header_name},
+    message::{CLIENT_ID_HEADER, is_equivalent_header_name, write_header_line},
     reply::Rejection,
 };
 
-use super::{FilterAction, FilterContext, FilterResponse};
+use super::{FilterAction, FilterContext};
 
 pub(super) fn on_request(context: &mut FilterContext<'_>) -> FilterAction<'static> {
     let fields = &context.request.fields;
@@ -28,15 +28,11 @@ pub(super) fn on_request(context: &mut FilterContext<'_>) -> FilterAction<'stati
     // Reject the request if the client signed an incorrect identity header. Replacing the value would break
     // the signature, and keeping it would let the client choose its identity.
     if is_signed && !is_accurate || has_signed_alias {
-        return FilterAction::Respond(FilterResponse::Rejection(Rejection::SignedHeaderConflict {
-            field: CLIENT_ID_HEADER.to_owned(),
-        }));
+        return FilterAction::reject(Rejection::SignedHeaderConflict { field: CLIENT_ID_HEADER.to_owned() });
     }
     context.changes.removed_headers.push(CLIENT_ID_HEADER);
     if let Some(id) = verified {
-        for part in [CLIENT_ID_HEADER, ": ", id, "\r\n"] {
-            context.changes.added_headers.extend_from_slice(part.as_bytes());
-        }
+        write_header_line(&mut context.changes.added_headers, CLIENT_ID_HEADER, id);
     }
     FilterAction::Continue
 }

@@ -13,11 +13,11 @@
 use std::{io::Write as _, net::IpAddr};
 
 use sidecar_http_types::{
-    message::{ForwardedHeaderPolicy, RequestHead},
+    message::{ForwardedHeaderPolicy, RequestHead, write_header_line},
     reply::Rejection,
 };
 
-use super::{FilterAction, FilterContext, FilterResponse};
+use super::{FilterAction, FilterContext};
 
 const X_FORWARDED_FOR: &str = "x-forwarded-for";
 
@@ -45,7 +45,7 @@ pub(super) fn on_request(context: &mut FilterContext<'_>) -> FilterAction<'stati
             &mut changes.removed_headers,
             &mut changes.added_headers,
         ) {
-            return FilterAction::Respond(FilterResponse::Rejection(rejection));
+            return FilterAction::reject(rejection);
         }
     }
     FilterAction::Continue
@@ -135,15 +135,11 @@ pub(crate) fn write_forwarding_headers(
         let _ = write!(added, "X-Real-IP: {origin}\r\n");
     }
     if should_set("x-forwarded-host") && !host.is_empty() {
-        added.extend_from_slice(b"X-Forwarded-Host: ");
-        added.extend_from_slice(host);
-        added.extend_from_slice(b"\r\n");
+        write_header_line(added, "X-Forwarded-Host", host);
     }
     if should_set("x-forwarded-proto") {
         let scheme: &[u8] = if is_tls { b"https" } else { b"http" };
-        added.extend_from_slice(b"X-Forwarded-Proto: ");
-        added.extend_from_slice(scheme);
-        added.extend_from_slice(b"\r\n");
+        write_header_line(added, "X-Forwarded-Proto", scheme);
     }
     Ok(())
 }

@@ -41,10 +41,7 @@ impl LocalEndpoint {
     /// Returns `true` if the endpoint needs no authentication. Health checkers have no credentials, whereas
     /// backend metrics require them.
     pub(super) fn is_public(self) -> bool {
-        match self {
-            Self::Health | Self::Certificates => true,
-            Self::Metrics => false,
-        }
+        matches!(self, Self::Health | Self::Certificates)
     }
 }
 

@@ -13,7 +13,7 @@ use sidecar_http_types::{
 };
 use sidecar_net::mesh::RequestRules;
 
-use super::{FilterAction, FilterContext, FilterResponse, FilterState};
+use super::{FilterAction, FilterContext, FilterState};
 use crate::{context::RequestContext, route::RequestMatcher};
 
 /// The compiled form of each list of rules that is in use.
@@ -32,10 +32,7 @@ pub(super) fn on_request(context: &mut FilterContext<'_>) -> FilterAction<'stati
         return FilterAction::Continue;
     }
     context.is_mesh_denied = true;
-    match deny(context.peer, &rules) {
-        Some(rejection) => FilterAction::Respond(FilterResponse::Rejection(rejection)),
-        None => FilterAction::Continue,
-    }
+    deny(context.peer, &rules).map_or(FilterAction::Continue, FilterAction::reject)
 }
 
 /// Returns `true` if the current rules reject a request that is in flight.

@@ -23,7 +23,7 @@ pub(super) fn record(filters: &Filters, finished: &FinishedCall<'_>, outcome: Ou
         let is_denied = caller.is_denied() || context.is_mesh_denied.get();
         // A caller cannot hide from the rules by posing as a probe.
         if is_denied || !is_health_check {
-            caller.edge().record(&CallOutcome { is_denied, ..call() });
+            caller.edge.record(&CallOutcome { is_denied, ..call() });
         }
     }
     if is_health_check {

@@ -52,7 +52,10 @@ use self::{
     trace::TraceContext,
 };
 use super::{
-    cache::{CacheRegistry, HttpCacheLayer, group::CacheGroup},
+    cache::{
+        CacheRegistry, HttpCacheLayer, ListenerParts,
+        group::{CacheGroup, ZonePolicy},
+    },
     context::RequestContext,
     metrics::WorkerCounters,
     retry::RetryPolicy,
@@ -179,11 +182,12 @@ pub struct Filters {
     /// Requests that need no authentication.
     public_requests: Option<RequestMatcher>,
     cache: Option<Arc<HttpCacheLayer>>,
-    cache_group: Option<Arc<CacheGroup>>,
-    signers: Option<SiteSigners>,
+    pub(super) cache_group: Option<Arc<CacheGroup>>,
+    /// The SigV4 signers, or `None` if no site requires signing.
+    pub(super) signers: Option<SiteSigners>,
     /// The retry policy for requests that match no route.
     pub(super) retry: RetryPolicy,
-    trusted_proxies: TrustedProxies,
+    pub(super) trusted_proxies: TrustedProxies,
     /// Counts the requests of a mesh Service that were not sent to any backend.
     unsent_mesh_edge: Option<Arc<EdgeCounters>>,
     /// Route tables, newest first. An older table stays in use until the backends of the newer one have been
@@ -194,6 +198,22 @@ pub struct Filters {
 /// Number of older route tables to keep. They stay in use until the backends of the newer configuration have
 /// been resolved.
 const MAX_PREVIOUS_ROUTE_TABLES: usize = 3;
+
+impl ListenerParts for Arc<Filters> {
+    fn signers(&self) -> Option<&SiteSigners> {
+        self.signers.as_ref()
+    }
+
+    fn retry_policy(&self) -> &RetryPolicy {
+        &self.retry
+    }
+}
+
+impl FilterAction<'_> {
+    fn reject(rejection: Rejection) -> Self {
+        Self::Respond(FilterResponse::Rejection(rejection))
+    }
+}
 
 impl Filters {
     /// Builds the filters and loads their credentials. `previous` is the snapshot being replaced.
@@ -224,7 +244,13 @@ impl Filters {
             routing.into_iter().flatten().map(Arc::new).chain(previous_tables.iter().map(Arc::clone));
         let needs_signing = config.sites.iter().any(|site| site.aws_sigv4.is_some());
         let signers = needs_signing
-            .then(|| SiteSigners::new(config, &services.signing, previous.and_then(Self::signers)))
+            .then(|| {
+                SiteSigners::new(
+                    config,
+                    &services.signing,
+                    previous.and_then(|previous| previous.signers.as_ref()),
+                )
+            })
             .transpose();
         let signers = signers.unwrap_or_else(|errors| {
             problems.extend(errors);
@@ -234,9 +260,7 @@ impl Filters {
             let key = FillKey::load(&config.name, &fill.aws_sigv4, previous.and_then(Self::fill_key));
             ok_or_record(&mut problems, "cache.fill.awsSigv4", key)
         });
-        if !problems.is_empty() {
-            return Err(problems);
-        }
+        problems.is_empty().ok_or(problems)?;
         let log = config.settings.access_log.as_ref();
         Ok(Self {
             signers,
@@ -248,7 +272,7 @@ impl Filters {
             health_check_log: log
                 .filter(|log| log.of.includes_health_checks())
                 .map(|log| AccessLogger::new(log, &services.log_writer)),
-            tap: ListenerTap::new(services.log_writer.tap(), log),
+            tap: ListenerTap::new(&services.log_writer.tap, log),
             tracing: config.tracing.clone(),
             span_export: exporter.map(|exporter| SpanExport::new(exporter, log)),
             rate_limits: RateLimits::new(
@@ -268,17 +292,19 @@ impl Filters {
     /// Lets the cache use its group. Fails if the group's certificate files are invalid.
     pub fn join_cache_group(
         &mut self,
-        listener: &str,
+        listener: &HttpListener,
         members: BackendSetReceiver,
+        zone: Option<&str>,
         tls: &TlsStore,
         previous: Option<&Self>,
     ) -> Result<(), Problem> {
         let Some(cache) = &self.cache else { return Ok(()) };
-        self.cache_group =
-            match previous.and_then(Self::cache_group).filter(|group| Arc::ptr_eq(&group.cache, cache)) {
-                Some(unchanged) => Some(Arc::clone(unchanged)),
-                None => CacheGroup::new(listener, cache, members, tls)?.map(Arc::new),
-            };
+        let zones = ZonePolicy::new(listener.cache_zones(), zone);
+        let previous = previous.and_then(|previous| previous.cache_group.as_ref());
+        self.cache_group = match previous.filter(|group| Arc::ptr_eq(&group.cache, cache)) {
+            Some(unchanged) => Some(Arc::clone(unchanged)),
+            None => CacheGroup::new(&listener.name, cache, members, zones, tls)?.map(Arc::new),
+        };
         Ok(())
     }
 
@@ -305,15 +331,6 @@ impl Filters {
         FilterAction::Continue
     }
 
-    /// Returns the SigV4 signers, or `None` if no site requires signing.
-    pub(super) fn signers(&self) -> Option<&SiteSigners> {
-        self.signers.as_ref()
-    }
-
-    pub(super) fn trusted_proxies(&self) -> &TrustedProxies {
-        &self.trusted_proxies
-    }
-
     /// Returns the response cache, if one is configured.
     pub(super) fn cache(&self) -> Option<&Arc<HttpCacheLayer>> {
         self.cache.as_ref()
@@ -331,17 +348,13 @@ impl Filters {
         context.backend.take();
     }
 
-    pub(super) fn cache_group(&self) -> Option<&Arc<CacheGroup>> {
-        self.cache_group.as_ref()
-    }
-
     pub(super) fn fill_key(&self) -> Option<&Arc<FillKey>> {
         self.cache.as_ref()?.fill_key.as_ref()
     }
 
     /// Returns the newest routes, if the listener has any.
     pub(super) fn routes(&self) -> Option<&ListenerRoutes> {
-        self.route_tables.first()?.routes()
+        self.route_tables.first()?.routes.as_ref()
     }
 
     /// Returns the routes with this generation number, or the newest routes if it is unknown. Returns `None`
@@ -350,13 +363,13 @@ impl Filters {
         if generation == 0 {
             return None;
         }
-        let matching = self.route_tables.iter().find(|table| table.generation() == generation);
-        matching.or(self.route_tables.first())?.routes()
+        let matching = self.route_tables.iter().find(|table| table.generation == generation);
+        matching.or(self.route_tables.first())?.routes.as_ref()
     }
 
     /// Returns the generation of the newest routes, or 0 if there are none.
     pub(super) fn route_generation(&self) -> u64 {
-        self.route_tables.first().map_or(0, |routing| routing.generation())
+        self.route_tables.first().map_or(0, |routing| routing.generation)
     }
 
     /// Passes one of the sidecar's own health checks to the access log and the tap.
@@ -377,7 +390,7 @@ impl Filters {
 
     /// Returns the headers that carry API keys and tokens for this listener.
     pub(super) fn credential_headers(&self) -> &[String] {
-        self.authenticator.as_ref().map_or(&[], Authenticator::credential_headers)
+        self.authenticator.as_ref().map_or(&[], |authenticator| &authenticator.credential_headers)
     }
 
     /// Returns the request headers that must not reach the backend.
@@ -387,7 +400,7 @@ impl Filters {
 
     /// Returns the headers that only authentication may set.
     pub(super) fn identity_headers(&self) -> &[String] {
-        self.authenticator.as_ref().map_or(&[], Authenticator::identity_headers)
+        self.authenticator.as_ref().map_or(&[], |authenticator| &authenticator.identity_headers)
     }
 }
 

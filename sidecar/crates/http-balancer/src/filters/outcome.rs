@@ -57,7 +57,7 @@ impl<'a> FinishedCall<'a> {
         let selected = self.context.backend.borrow();
         let backend = selected.as_deref().map(HasBackend::backend);
         let is_signed = backend
-            .zip(filters.signers())
+            .zip(filters.signers.as_ref())
             .is_some_and(|(backend, all)| all.for_site(&backend.site).is_some());
         let outcome = match (self.classify(explanation.as_ref()), self.request) {
             (Outcome::ClientError, Some(request)) if self.is_challenge(request, filters) => {

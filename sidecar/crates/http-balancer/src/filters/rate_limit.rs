@@ -9,7 +9,7 @@ use sidecar_http_types::{
 };
 use sidecar_net::limits::{RateLimit, RateLimitExceeded};
 
-use super::{FilterAction, FilterContext, FilterResponse};
+use super::{FilterAction, FilterContext};
 
 /// All rate limits of one listener.
 #[derive(Debug, Default)]
@@ -61,12 +61,8 @@ impl RateLimits {
             0 | 1 => Ok(()),
             _ => limits().try_for_each(|limit| limit.check(RateLimit::check_without_consuming, context)),
         };
-        match precheck
-            .and_then(|()| limits().try_for_each(|limit| limit.check(RateLimit::try_acquire, context)))
-        {
-            Ok(()) => FilterAction::Continue,
-            Err(rejection) => FilterAction::Respond(FilterResponse::Rejection(rejection)),
-        }
+        let acquire = |()| limits().try_for_each(|limit| limit.check(RateLimit::try_acquire, context));
+        precheck.and_then(acquire).map_or_else(FilterAction::reject, |()| FilterAction::Continue)
     }
 }
 

@@ -2,7 +2,7 @@
 //! trace is recorded, the sidecar adds its own span as the parent of the backend's span.
 
 use crds::config::Tracing;
-use sidecar_http_types::message::{HeaderFields, RequestHead};
+use sidecar_http_types::message::{HeaderFields, RequestHead, write_header_line};
 
 use super::{FilterAction, FilterContext};
 
@@ -143,9 +143,7 @@ impl TraceContext {
         if self.is_root && !signature.covers(TRACESTATE.as_bytes()) {
             removed.push(TRACESTATE);
         }
-        for part in [TRACEPARENT.as_bytes(), b": ", &self.traceparent, b"\r\n"] {
-            added.extend_from_slice(part);
-        }
+        write_header_line(added, TRACEPARENT, self.traceparent);
     }
 }
 

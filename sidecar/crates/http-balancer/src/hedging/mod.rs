@@ -58,14 +58,19 @@ pub(crate) struct HedgePolicy {
 }
 
 /// Requests that should take about equally long.
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
+#[ctor(new)]
 pub(crate) struct RequestClass {
     /// The number of response times so far, and the latest ones in microseconds. A worker that finds it locked leaves
     /// its sample out.
+    #[ctor(default)]
     samples: Mutex<(usize, Vec<u32>)>,
     /// 0 until there are enough samples.
+    #[ctor(default)]
     percentile_micros: AtomicU32,
+    #[ctor(expr(AtomicI32::new(MAX_POINTS)))]
     points: AtomicI32,
+    #[ctor(default)]
     skipped: AtomicU32,
 }
 
@@ -134,15 +139,6 @@ impl HedgePolicy {
 }
 
 impl RequestClass {
-    fn new() -> Self {
-        Self {
-            samples: Mutex::default(),
-            percentile_micros: AtomicU32::new(0),
-            points: AtomicI32::new(MAX_POINTS),
-            skipped: AtomicU32::new(0),
-        }
-    }
-
     pub(crate) fn record_response_time(&self, time: Duration) {
         let Some(mut samples) = self.samples.try_lock() else { return };
         let (count, times) = &mut *samples;

@@ -51,7 +51,9 @@ fn admits_only_safe_requests() {
     for (path, expected) in
         [("/a.B/Get", true), ("/a.B/GetAndDelete", false), ("/a.C/Any", true), ("/a.CD/Any", false)]
     {
-        assert_eq!(policy.is_safe_grpc_method(path.as_bytes()), expected, "{path}");
+        let mut call = request(&format!("POST {path}"), "Transfer-Encoding: chunked\r\n");
+        call.is_grpc_call = true;
+        assert_eq!(policy.admit(&call).is_some(), expected, "{path}");
     }
 }
 
@@ -86,6 +88,16 @@ fn delay_is_learned_for_each_size() {
     }
     let delays = ["100-199", "1-8388608", "0-"].map(|range| policy.delay(class(range)));
     assert_eq!(delays, [Some(15 * MILLISECOND), Some(150 * MILLISECOND), None]);
+}
+
+#[test]
+fn delay_has_a_minimum_that_is_longer_for_an_origin() {
+    for (fields, millis) in [(json!({"hedging": {}}), 5), (json!({"sites": signing_site("s3")}), 50)] {
+        let policy = policy(fields).unwrap();
+        let class = policy.admit(&request("GET /bucket/key", "")).unwrap();
+        (0..32).for_each(|_| class.record_response_time(MILLISECOND));
+        assert_eq!(policy.delay(class), Some(millis * MILLISECOND));
+    }
 }
 
 /// Returns how many of 10,000 late requests get a hedge, if one hedge in `hedges_per_win` wins.

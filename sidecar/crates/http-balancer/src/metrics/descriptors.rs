@@ -98,6 +98,23 @@ crds::metrics! {
         "Body bytes served from the cache instead of a backend",
         "To see how much backend traffic the cache saves";
 
+    pub(crate) CACHE_ADDED_REQUESTS: Counter = "sidecar_http_cache_added_requests", &["listener", "cause"],
+        "Requests that the cache sent on its own, by cause: `Piece` (a part of a response, downloaded in parallel), \
+         `Prefetch` (a predicted read) or `Checksums` (a HEAD for a kept upload)",
+        "To see what faster first reads cost: S3 bills each request, and each `Fresh` result saves one";
+
+    pub(crate) CACHE_PREFETCHED_BYTES: Counter = "sidecar_http_cache_prefetched_bytes", LISTENER_LABELS,
+        "Body bytes that prefetches downloaded",
+        "To find the net saving: subtract this from `sidecar_http_cache_bytes_total`";
+
+    pub(crate) CACHE_UNUSED_PREFETCHES: Gauge = "sidecar_http_cache_unused_prefetches", LISTENER_LABELS,
+        "Prefetches since the start that no client has read",
+        "To see the requests that predictions waste";
+
+    pub(crate) CACHE_UNUSED_BYTES: Gauge = "sidecar_http_cache_unused_prefetched_bytes", LISTENER_LABELS,
+        "Prefetched bytes since the start that no client has read",
+        "To see the traffic that predictions waste";
+
     pub(crate) CACHE_ABORTED_BODIES: Counter = "sidecar_http_cache_aborted_bodies", &["listener", "cause"],
         "Responses through the cache that were cut off after their headers, by cause, such as `Changed` or `Denied`",
         "When downloads break off: the S3 cache reference explains each cause";
@@ -115,8 +132,8 @@ crds::metrics! {
         "When it keeps increasing: the group's port is blocked, or members lack CPU. The log has the cause";
 
     pub(crate) GROUP_MEMBERS: Gauge = "sidecar_http_cache_group_members", LISTENER_LABELS,
-        "Members of the cache group, including this sidecar, except those whose last request failed",
-        "When the hit rate is low: it should equal the number of pods";
+        "Members of the cache group that this sidecar reads from, including itself, except those whose last request failed",
+        "When the hit rate is low: it should equal the number of pods, or of those in the zone";
 
     pub(crate) FILL_KEY_REJECTIONS: Counter = "sidecar_http_cache_fill_key_rejections", LISTENER_LABELS,
         "Requests signed with the key in `cache.fill` that a backend rejected",

@@ -14,25 +14,23 @@ use sidecar_net::limits::LogThrottle;
 /// Minimum interval between warnings about the same protective limit on one listener.
 const LOG_INTERVAL_SECS: u64 = 10;
 
-crds::named_enum! {
-    /// A limit that protects the sidecar from a misbehaving client or backend.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum ProtectiveLimit {
-        MaxStreams,
-        ControlFrames,
-        Resets,
-        HeaderSize,
-        ChunkMetadata,
-        HeaderTimeout,
-        InterimResponses,
-        UnsentBytes,
-        BufferedBytes,
-        SlowReaders,
-        PingTimeout,
-        ProtocolError,
-        RetryBudget,
-        RetryBuffer,
-    }
+/// A limit that protects the sidecar from a misbehaving client or backend.
+#[crds::apply(crds::named_enum!)]
+pub(crate) enum ProtectiveLimit {
+    MaxStreams,
+    ControlFrames,
+    Resets,
+    HeaderSize,
+    ChunkMetadata,
+    HeaderTimeout,
+    InterimResponses,
+    UnsentBytes,
+    BufferedBytes,
+    SlowReaders,
+    PingTimeout,
+    ProtocolError,
+    RetryBudget,
+    RetryBuffer,
 }
 
 /// Counts and logs how often each protective limit of a listener is hit. Shared by all workers.

@@ -49,13 +49,11 @@ pub(crate) struct WorkerCounters {
 #[derive(Debug, Default)]
 pub(crate) struct FailedHandshakes([AtomicU64; HandshakeKind::ALL.len()]);
 
-crds::named_enum! {
-    /// A handshake that precedes the first request on a connection.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum HandshakeKind {
-        ProxyProtocol,
-        Tls,
-    }
+/// A handshake that precedes the first request on a connection.
+#[crds::apply(crds::named_enum!)]
+pub(crate) enum HandshakeKind {
+    ProxyProtocol,
+    Tls,
 }
 
 impl FailedHandshakes {
@@ -69,17 +67,15 @@ impl FailedHandshakes {
     }
 }
 
-crds::named_enum! {
-    /// The outcome of mirroring a request.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum MirrorResult {
-        /// The mirror backend responded, with any status.
-        Sent,
-        /// The mirrored request failed: no backend received all of it and responded.
-        Failed,
-        /// Not sent, because too many mirrored requests were in flight.
-        Skipped = "LeftOut",
-    }
+/// The outcome of mirroring a request.
+#[crds::apply(crds::named_enum!)]
+pub(crate) enum MirrorResult {
+    /// The mirror backend responded, with any status.
+    Sent,
+    /// The mirrored request failed: no backend received all of it and responded.
+    Failed,
+    /// Not sent, because too many mirrored requests were in flight.
+    Skipped = "LeftOut",
 }
 
 /// Cache counters of one listener.
@@ -93,42 +89,59 @@ pub(crate) struct CacheCounters {
     pub(crate) group_bytes: AtomicU64,
     pub(crate) group_failures: AtomicU64,
     pub(crate) aborted_bodies: [AtomicU64; AbortCause::ALL.len()],
+    pub(crate) added_requests: [AtomicU64; AddedRequest::ALL.len()],
+    pub(crate) prefetched_bytes: AtomicU64,
+    /// The prefetches and their bytes that no client has read so far.
+    pub(crate) unused_prefetches: AtomicU64,
+    pub(crate) unused_prefetched_bytes: AtomicU64,
 }
 
-crds::named_enum! {
-    /// Why a response through the cache was cut off after its headers.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum AbortCause {
-        /// The object was overwritten or deleted before the rest was requested.
-        Changed,
-        /// The origin rejected the request for the rest, usually because the client's credentials have expired.
-        Denied,
-        /// The origin answered all retries with a server error.
-        OriginError,
-        NoResponse,
-        UnexpectedResponse,
-        /// The origin's response broke off too often, or could not be resumed.
-        Interrupted,
-        ChecksumMismatch,
-        /// The request's total timeout expired.
-        TimedOut,
+impl CacheCounters {
+    pub(crate) fn record_added_requests(&self, cause: AddedRequest, count: u64) {
+        self.added_requests[cause as usize].fetch_add(count, Ordering::Relaxed);
     }
 }
 
-crds::named_enum! {
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum CacheResult {
-        /// Served from the cache after the origin revalidated it.
-        Hit,
-        /// Served from the cache without contacting the origin.
-        Fresh,
-        /// Served by the origin, because the object was not cached.
-        Miss,
-        /// Served by the origin, because the request is not cacheable.
-        Bypass,
-        /// Served by the origin, because too many clients were reading from the cache.
-        Busy,
-    }
+/// Why the cache sent a request that no client has sent.
+#[crds::apply(crds::named_enum!)]
+pub(crate) enum AddedRequest {
+    /// It downloads a part of a client's response in parallel.
+    Piece,
+    Prefetch,
+    /// It asks for the checksums of a kept upload.
+    Checksums,
+}
+
+/// Why a response through the cache was cut off after its headers.
+#[crds::apply(crds::named_enum!)]
+pub(crate) enum AbortCause {
+    /// The object was overwritten or deleted before the rest was requested.
+    Changed,
+    /// The origin rejected the request for the rest, usually because the client's credentials have expired.
+    Denied,
+    /// The origin answered all retries with a server error.
+    OriginError,
+    NoResponse,
+    UnexpectedResponse,
+    /// The origin's response broke off too often, or could not be resumed.
+    Interrupted,
+    ChecksumMismatch,
+    /// The request's total timeout expired.
+    TimedOut,
+}
+
+#[crds::apply(crds::named_enum!)]
+pub(crate) enum CacheResult {
+    /// Served from the cache after the origin revalidated it.
+    Hit,
+    /// Served from the cache without contacting the origin.
+    Fresh,
+    /// Served by the origin, because the object was not cached.
+    Miss,
+    /// Served by the origin, because the request is not cacheable.
+    Bypass,
+    /// Served by the origin, because too many clients were reading from the cache.
+    Busy,
 }
 
 impl BackendCounters {

@@ -155,7 +155,7 @@ impl MatchCandidate {
         query: &[u8],
         is_unknown: impl Fn(&str) -> bool,
     ) -> bool {
-        self.method.is_none_or(|expected| expected.as_str().as_bytes() == method)
+        self.method.is_none_or(|expected| expected.name().as_bytes() == method)
             && self.grpc_method.as_ref().is_none_or(|method| {
                 grpc_method_name(request.head.path()).is_some_and(|name| method.is_match(name))
             })

@@ -21,7 +21,7 @@ static START_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// Response counters for one route.
 #[derive(Debug)]
 pub(crate) struct RouteCounters {
-    name: String,
+    pub(crate) name: String,
     /// One entry per site in the route's traffic split.
     sites: Vec<SiteCounters>,
     /// The position in `sites` of each of the route's `backendRefs`, which may name a site more than once.
@@ -81,10 +81,6 @@ impl RouteCounters {
 
     pub(super) fn record_duration(&self, site_index: Option<usize>, duration: Duration) {
         self.site(site_index).durations.get_or_init(Box::default).observe(duration);
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        &self.name
     }
 
     /// Records a response. If that withdraws a canary, returns the length of the withdrawal.

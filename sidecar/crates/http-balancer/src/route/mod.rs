@@ -61,8 +61,8 @@ const UNLIMITED_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// together with the sites of the same version.
 #[derive(Debug)]
 pub(super) struct RoutingSnapshot {
-    generation: u64,
-    routes: Option<ListenerRoutes>,
+    pub(super) generation: u64,
+    pub(super) routes: Option<ListenerRoutes>,
 }
 
 /// The routes of a listener.
@@ -131,18 +131,10 @@ impl RoutingSnapshot {
     /// any. Fails with all problems found, with field paths relative to the listener.
     pub(super) fn new(config: &HttpListener, previous: Option<&Self>) -> Result<Option<Self>, Vec<Problem>> {
         static NEXT_GENERATION: AtomicU64 = AtomicU64::new(1);
-        let previous = previous.and_then(Self::routes);
+        let previous = previous.and_then(|previous| previous.routes.as_ref());
         let routes = ListenerRoutes::new(config, previous)?;
         let is_needed = routes.is_some() || previous.is_some();
         Ok(is_needed.then(|| Self { generation: NEXT_GENERATION.fetch_add(1, Ordering::Relaxed), routes }))
-    }
-
-    pub(super) fn generation(&self) -> u64 {
-        self.generation
-    }
-
-    pub(super) fn routes(&self) -> Option<&ListenerRoutes> {
-        self.routes.as_ref()
     }
 }
 
@@ -163,9 +155,7 @@ impl ListenerRoutes {
             Route::new(route, retry, site_errors, counters)
         });
         let routes: Vec<Route> = routes.collect();
-        if !problems.is_empty() {
-            return Err(problems);
-        }
+        problems.is_empty().ok_or(problems)?;
         let has_cors = routes.iter().any(|route| route.cors_policies().next().is_some());
         Ok(Some(Self { listener: config.name.clone(), table, routes, has_cors }))
     }
@@ -189,9 +179,8 @@ impl ListenerRoutes {
         {
             return Ok(decision);
         }
-        let Some(MatchedRoute { route_index, prefix_len }) = matched else {
-            return Err(Rejection::NoRoute { listener: self.listener.clone() });
-        };
+        let MatchedRoute { route_index, prefix_len } =
+            matched.ok_or_else(|| Rejection::NoRoute { listener: self.listener.clone() })?;
         let route = &self.routes[route_index];
         let site_index = match route.find_session(request, picker) {
             Some(Session { site_index, backend_id }) => {
@@ -305,7 +294,7 @@ impl ListenerRoutes {
             let withdrawn = route.sites().filter(|site| site.is_withdrawn() == Some(true));
             withdrawn.map(move |site| {
                 let listener = &self.listener;
-                let route = route.name();
+                let route = &route.name;
                 let site = &site.name;
                 let message = format!(
                     "listener {listener}: canary {site} of route {route} has a higher failure rate than \
@@ -395,7 +384,7 @@ impl Route {
     }
 
     pub(super) fn name(&self) -> &str {
-        self.counters.name()
+        &self.counters.name
     }
 
     /// Applies the route's timeouts on top of the listener's.

@@ -55,8 +55,7 @@ impl SessionPolicy {
         let max_age = config.max_age();
         let lifetime = max_age
             .filter(|_| config.cookie_config.lifetime_type == CookieLifetimeType::Permanent)
-            .map(|age| format!("; Max-Age={}", age.as_secs().max(1)))
-            .unwrap_or_default();
+            .map_or_default(|age| format!("; Max-Age={}", age.as_secs().max(1)));
         let attributes = format!("; Path={}{lifetime}; HttpOnly", cookie_path(&route.matches));
         let site_filters = route.backend_refs.iter().flat_map(|backend| &backend.filters);
         let mut cors = route.filters.iter().chain(site_filters).flat_map(|filter| &filter.cors);

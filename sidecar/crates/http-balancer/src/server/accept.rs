@@ -104,7 +104,7 @@ async fn establish(
         let addresses = Box::pin(proxy_protocol::read(&mut socket)).await;
         let addresses = addresses.map_err(|error| (Some(HandshakeKind::ProxyProtocol), error))?;
         let filters = worker.filters();
-        let is_trusted = filters.trusted_proxies().is_empty() || filters.trusted_proxies().contains(address);
+        let is_trusted = filters.trusted_proxies.is_empty() || filters.trusted_proxies.contains(address);
         address = addresses.filter(|_| is_trusted).map(|addresses| addresses.source).or(address);
     }
     let tls = worker.tls();

@@ -55,7 +55,7 @@ pub(super) async fn serve(worker: Rc<HttpWorker>, accepted: AcceptedConnection) 
 async fn establish(worker: &HttpWorker, accepted: AcceptedConnection) -> Option<ServerConnection> {
     let (socket, permit) = accepted.register().ok()?;
     let filters = worker.filters();
-    let tls = &filters.cache_group()?.tls;
+    let tls = &filters.cache_group.as_ref()?.tls;
     let policy = tls.client_policy().id();
     let report = |error: &MemberError| {
         if *error != MemberError::OtherAccount && worker.failed_handshakes.record(HandshakeKind::Tls) {
@@ -89,10 +89,10 @@ async fn serve_request(
     let is_busy = worker.counters.inflight_requests.load(Relaxed) >= MAX_CONCURRENT_READS;
     let filters = worker.filters();
     let peer = connection.downstream.context.peer.identity.as_ref();
-    if filters.cache_group().is_some_and(|group| !group.tls.admits(peer)) {
+    if filters.cache_group.as_ref().is_some_and(|group| !group.tls.admits(peer)) {
         return NextAction::Disconnected;
     }
-    let group = filters.cache_group().filter(|group| group.id.matches(&buffers.request));
+    let group = filters.cache_group.as_ref().filter(|group| group.id.matches(&buffers.request));
     let reply = match (group, Lookup::parse(&buffers.request)) {
         (None, _) => Reply::OtherGroup,
         (Some(group), Some(lookup)) if lookup.asks_for_authorization() => group.answer(lookup).await,
@@ -104,7 +104,8 @@ async fn serve_request(
         },
     };
     let request = &buffers.request;
-    let reply = reply.to_local_reply(group.and_then(|group| group.disk_id()));
+    let zone = group.and_then(|group| group.zones.configured_zone.as_deref());
+    let reply = reply.to_local_reply(group.and_then(|group| group.disk_id()), zone);
     connection.send_reply(worker, request, &reply, request.framing != Framing::None).await
 }
 
@@ -116,13 +117,18 @@ async fn serve_read(
 ) -> Option<NextAction> {
     let RequestBuffers { request, response, .. } = buffers;
     let filters = worker.filters();
-    let group = filters.cache_group()?;
+    let group = filters.cache_group.as_ref()?;
     let classified = group.classify(request, &connection.downstream.context)?;
     if let Some(members) = worker.group_client() {
         members.ask_vouchers(&classified, request).await;
     }
-    let cached =
-        cache::CacheCall { cache: &group.cache, group: None, request: classified, origin_result: None };
+    let cached = cache::CacheCall {
+        cache: &group.cache,
+        group: None,
+        listener: Rc::clone(&filters) as _,
+        request: classified,
+        origin_result: None,
+    };
     let client = &mut connection.downstream;
     client.deadlines.start_request(&worker.settings().timeouts, false);
     client.cancel_on_half_close = true;
@@ -141,7 +147,7 @@ async fn serve_read(
         site: None,
         at_most_once: false,
         retry_policy: &filters.retry,
-        signers: filters.signers(),
+        signers: filters.signers.as_ref(),
         caller: &Caller::Anonymous,
     };
     let next = match cache::forward(&worker.upstream, client, &mut None, upload, read, response, cached).await

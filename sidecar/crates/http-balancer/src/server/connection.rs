@@ -46,9 +46,11 @@ pub(super) const INITIAL_CWND_BYTES: u64 = 10 * 1460;
 
 /// The state for serving downstream requests one at a time. It represents either a client connection, or a
 /// handler that serves successive streams of an HTTP/2 connection.
+#[derive(derive_ctor::ctor)]
 pub(super) struct ServerConnection {
     pub(super) downstream: Downstream,
     /// The backend connection that belongs to this client.
+    #[ctor(default)]
     pub(super) pinned_backend: Option<Box<PinnedConnection>>,
     /// Counts this connection as open until it is dropped. `None` for an HTTP/2 stream.
     pub(super) permit: Option<ConnectionPermit>,
@@ -80,10 +82,6 @@ pub(super) struct DeliveryTracker {
 }
 
 impl ServerConnection {
-    pub(super) fn new(downstream: Downstream, permit: Option<ConnectionPermit>) -> Self {
-        Self { downstream, pinned_backend: None, permit }
-    }
-
     /// Returns `true` if the connection should end after the current response.
     pub(super) fn is_draining(&self, worker: &HttpWorker) -> bool {
         worker.is_draining() || self.downstream.context.peer.cert_authorization.is_revoked()
@@ -236,7 +234,7 @@ impl ServerConnection {
             .to_reply(use_s3_error.then(|| request.path().split(|byte| *byte == b'?').next()).flatten());
         if rejection.is_backend_failure()
             && !use_s3_error
-            && worker.filters().signers().is_some_and(SiteSigners::distinguishes_callers)
+            && worker.filters().signers.as_ref().is_some_and(SiteSigners::distinguishes_callers)
         {
             response.content_type = XML_CONTENT_TYPE;
             response.body = s3_error_document("ServiceUnavailable", &response.body);

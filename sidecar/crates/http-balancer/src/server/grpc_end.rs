@@ -79,9 +79,7 @@ pub(super) fn fail_call(
         client.stream.transport.reset(reason);
         return Err(NextAction::Abort);
     }
-    if !is_http2 && !download.is_between_chunks() {
-        return Err(NextAction::Abort);
-    }
+    (is_http2 || download.is_between_chunks()).ok_or(NextAction::Abort)?;
     download
         .end_with_trailers(reply::grpc_trailers(status, &message), &mut client.stream)
         .map_err(|_| NextAction::Disconnected)

@@ -3,20 +3,22 @@
 
 use std::{
     fmt, iter,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use crds::metrics::MetricGroup;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
+use prometheus_client::encoding::DescriptorEncoder;
 use sidecar_core::{
+    backend_counter,
     balance::{Backend, BackendPicker, CallLog},
     telemetry::{
         backends::{self, BackendMetric, counter_value},
-        collector::{
-            ListenerCollector, ListenerSeries, encode_by_cause, encode_by_listener, encode_outcomes,
-        },
+        collector::{ListenerCollector, ListenerSeries, encode_by_label, encode_by_listener, encode_sites},
         histogram::Histogram,
-        series::{Labels, MetricValue, encode_durations, encode_family},
+        series::{Labels, MetricValue, encode_counts, encode_family, encode_histograms, sum},
     },
 };
 use sidecar_http_types::{message::GrpcStatus, reply::RejectionCause};
@@ -26,8 +28,8 @@ use crate::{
     cache::{MissReason, group::CacheGroup},
     filters::{Filters, sidekick_page},
     metrics::{
-        AbortCause, BackendCounters, CacheResult, FailedHandshakes, HandshakeKind, LimitViolationReporter,
-        MirrorResult, ProtectiveLimit, WorkerCounters, descriptors,
+        AbortCause, AddedRequest, BackendCounters, CacheCounters, CacheResult, FailedHandshakes,
+        HandshakeKind, LimitViolationReporter, MirrorResult, ProtectiveLimit, WorkerCounters, descriptors,
     },
     route::ListenerRoutes,
 };
@@ -44,8 +46,8 @@ pub struct ListenerMetrics {
 
 impl ListenerMetrics {
     /// Sums a counter across all workers.
-    fn sum(&self, value: impl Fn(&WorkerCounters) -> u64) -> u64 {
-        self.workers.iter().map(|worker| value(worker)).sum()
+    fn sum(&self, counter: impl Fn(&WorkerCounters) -> &AtomicU64) -> u64 {
+        sum(self.workers.iter().map(|worker| counter(worker)))
     }
 
     pub(crate) fn connections(&self) -> usize {
@@ -66,36 +68,21 @@ const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// double the size of a scrape.
 const MAX_BACKENDS_WITH_BUCKETS: usize = 100;
 
-/// Exports a field of [`BackendCounters`].
-macro_rules! backend_counter {
-    ($metric:ident, $field:ident) => {
-        BackendMetric {
-            metric: &descriptors::$metric,
-            value: |backend| counter_value(&backend.metrics.$field),
-        }
-    };
-}
-
 static BACKEND_METRICS: [BackendMetric<BackendCounters>; 10] = [
     backend_counter!(RETRIES, retries),
     backend_counter!(CONNECT_FAILURES, connect_failures),
     backend_counter!(RESUMED_RESPONSES, resumed_responses),
     backend_counter!(HEDGES, hedges),
     backend_counter!(HEDGE_WINS, hedge_wins),
-    BackendMetric {
-        metric: &descriptors::BACKEND_ACCEPTANCE,
-        value: |backend| Some(MetricValue::Real(backend.acceptance())),
-    },
+    BackendMetric::new(&descriptors::BACKEND_ACCEPTANCE, |backend| {
+        Some(MetricValue::Real(backend.acceptance()))
+    }),
     backend_counter!(SENT_BYTES, bytes_sent),
     backend_counter!(RECEIVED_BYTES, bytes_received),
-    BackendMetric {
-        metric: &descriptors::BACKEND_IN_FLIGHT,
-        value: |backend| Some(MetricValue::Count(backend.in_flight() as u64)),
-    },
-    BackendMetric {
-        metric: &descriptors::BACKEND_CONNECTIONS,
-        value: |backend| Some(MetricValue::Count(backend.connections() as u64)),
-    },
+    BackendMetric::for_in_flight(&descriptors::BACKEND_IN_FLIGHT),
+    BackendMetric::new(&descriptors::BACKEND_CONNECTIONS, |backend| {
+        Some(MetricValue::Count(backend.connections() as u64))
+    }),
 ];
 
 impl ListenerSeries for ListenerMetrics {
@@ -113,11 +100,12 @@ impl ListenerSeries for ListenerMetrics {
         encode_responses(encoder, &backends)?;
         encode_backend_durations(encoder, &pickers)?;
         backends::encode(encoder, &BACKEND_METRICS, &descriptors::HEALTH, &backends)?;
-        encode_outcomes(encoder, &descriptors::OUTCOMES, listeners, |listener| {
-            CallLog::sum_all(listener.call_logs())
+        encode_by_label(encoder, &descriptors::OUTCOMES, listeners, |listener| {
+            let counts = CallLog::sum_all(listener.call_logs());
+            counts.by_outcome().map(|(outcome, count)| (outcome.label(), count))
         })?;
         encode_listener_counters(encoder, listeners)?;
-        encode_sites(encoder, &pickers)?;
+        encode_sites(encoder, &descriptors::SERVING_SITE, &descriptors::FAILOVERS, pickers.iter())?;
         encode_caches(encoder, listeners)?;
         encode_cache_groups(encoder, listeners)?;
         encode_load(encoder, listeners)
@@ -135,20 +123,16 @@ fn encode_backend_durations(
     encoder: &mut DescriptorEncoder<'_>,
     pickers: &[(&str, Arc<BackendPicker<BackendCounters>>)],
 ) -> fmt::Result {
-    let mut family = descriptors::BACKEND_DURATION.encode(encoder)?;
-    for (listener, picker) in pickers {
-        for backend in &picker.backends {
-            let Some(histogram) = backend.metrics.durations() else { continue };
-            let mut totals = Histogram::sum_all(iter::once(histogram));
+    let series = pickers.iter().flat_map(|(listener, picker)| {
+        picker.backends.iter().filter_map(|backend| {
+            let mut totals = Histogram::sum_all(iter::once(backend.metrics.durations()?));
             if picker.backends.len() > MAX_BACKENDS_WITH_BUCKETS {
                 totals.buckets = vec![(f64::INFINITY, totals.count)];
             }
-            let labels = backend_labels(listener, backend);
-            let mut series = family.encode_family(&labels)?;
-            series.encode_histogram::<NoLabelSet>(totals.sum_seconds, totals.count, &totals.buckets, None)?;
-        }
-    }
-    Ok(())
+            Some((backend_labels(listener, backend), totals))
+        })
+    });
+    encode_histograms(encoder, &descriptors::BACKEND_DURATION, series)
 }
 
 fn encode_responses<'a>(
@@ -178,37 +162,20 @@ fn encode_listener_counters(
     encoder: &mut DescriptorEncoder<'_>,
     listeners: &[Arc<ListenerMetrics>],
 ) -> fmt::Result {
-    let local_replies = listeners.iter().flat_map(|listener| {
-        let errors = STATUS_CLASSES.iter().enumerate().skip(3);
-        errors.map(|(index, class)| {
-            let count = listener.sum(|worker| worker.local_replies[index].load(Ordering::Relaxed));
-            ([("listener", &*listener.name), ("code", *class)], MetricValue::Count(count))
-        })
-    });
-    encode_family(encoder, &descriptors::LOCAL_REPLIES, local_replies)?;
-    encode_by_cause(
-        encoder,
-        &descriptors::REJECTIONS,
-        listeners,
-        &RejectionCause::ALL,
-        |listener, cause| {
-            (cause.name(), listener.sum(|worker| worker.rejections[cause as usize].load(Ordering::Relaxed)))
-        },
-    )?;
-    encode_by_cause(
-        encoder,
-        &descriptors::FAILED_HANDSHAKES,
-        listeners,
-        &HandshakeKind::ALL,
-        |listener, kind| (kind.name(), listener.failed_handshakes.count(kind)),
-    )?;
-    encode_by_cause(
-        encoder,
-        &descriptors::PROTECTIVE_LIMIT_HITS,
-        listeners,
-        &ProtectiveLimit::ALL,
-        |listener, guard| (guard.name(), listener.limit_violations.count(guard)),
-    )?;
+    encode_by_label(encoder, &descriptors::LOCAL_REPLIES, listeners, |listener| {
+        let errors = [3, 4];
+        errors.map(|class| (STATUS_CLASSES[class], listener.sum(|worker| &worker.local_replies[class])))
+    })?;
+    encode_by_label(encoder, &descriptors::REJECTIONS, listeners, |listener| {
+        RejectionCause::ALL
+            .map(|cause| (cause.name(), listener.sum(|worker| &worker.rejections[cause as usize])))
+    })?;
+    encode_by_label(encoder, &descriptors::FAILED_HANDSHAKES, listeners, |listener| {
+        HandshakeKind::ALL.map(|kind| (kind.name(), listener.failed_handshakes.count(kind)))
+    })?;
+    encode_by_label(encoder, &descriptors::PROTECTIVE_LIMIT_HITS, listeners, |listener| {
+        ProtectiveLimit::ALL.map(|limit| (limit.name(), listener.limit_violations.count(limit)))
+    })?;
     let filters: Vec<_> =
         listeners.iter().map(|listener| (listener, listener.filters.borrow().clone())).collect();
     let limited = filters.iter().flat_map(|(listener, filters)| {
@@ -219,7 +186,7 @@ fn encode_listener_counters(
     encode_family(encoder, &descriptors::RATE_LIMITED, limited)?;
     let routes = filters.iter().flat_map(|(listener, filters)| {
         let routes = filters.routes().into_iter().flat_map(ListenerRoutes::all_counters);
-        routes.flat_map(|route| route.sites().map(|counts| (&*listener.name, route.name(), counts)))
+        routes.flat_map(|route| route.sites().map(|counts| (&*listener.name, &route.name, counts)))
     });
     let routes: Vec<_> = routes.collect();
     let routed = routes.iter().flat_map(|(listener, route, counts)| {
@@ -230,14 +197,11 @@ fn encode_listener_counters(
         })
     });
     encode_family(encoder, &descriptors::ROUTE_REQUESTS, routed)?;
-    let mut durations = descriptors::ROUTE_DURATION.encode(encoder)?;
-    for (listener, route, counts) in &routes {
-        let Some(histogram) = counts.durations.get() else { continue };
-        let totals = Histogram::sum_all(iter::once(&**histogram));
+    let durations = routes.iter().filter_map(|(listener, route, counts)| {
         let labels = [("listener", *listener), ("route", *route), ("site", &*counts.name)];
-        let mut series = durations.encode_family(&labels)?;
-        series.encode_histogram::<NoLabelSet>(totals.sum_seconds, totals.count, &totals.buckets, None)?;
-    }
+        Some((labels, Histogram::sum_all(iter::once(&**counts.durations.get()?))))
+    });
+    encode_histograms(encoder, &descriptors::ROUTE_DURATION, durations)?;
     let withdrawn = routes.iter().filter_map(|(listener, route, counts)| {
         let labels = [("listener", *listener), ("route", *route), ("site", &*counts.name)];
         Some((labels, MetricValue::Count(counts.is_withdrawn()?.into())))
@@ -247,26 +211,11 @@ fn encode_listener_counters(
         filters.iter().filter(|(_, filters)| filters.routes().is_some_and(ListenerRoutes::has_mirrors));
     let mirrored = mirroring.flat_map(|(listener, _)| {
         MirrorResult::ALL.into_iter().map(|result| {
-            let count = listener.sum(|worker| worker.mirror_results[result as usize].load(Ordering::Relaxed));
+            let count = listener.sum(|worker| &worker.mirror_results[result as usize]);
             ([("listener", &*listener.name), ("result", result.name())], MetricValue::Count(count))
         })
     });
     encode_family(encoder, &descriptors::MIRRORED_REQUESTS, mirrored)
-}
-
-fn encode_sites(
-    encoder: &mut DescriptorEncoder<'_>,
-    pickers: &[(&str, Arc<BackendPicker<BackendCounters>>)],
-) -> fmt::Result {
-    let serving = pickers.iter().filter_map(|(listener, picker)| {
-        let (index, site) = picker.active_site()?;
-        Some(([("listener", *listener), ("site", &**site)], MetricValue::Count(index as u64)))
-    });
-    encode_family(encoder, &descriptors::SERVING_SITE, serving)?;
-    let failovers = pickers.iter();
-    let failovers = failovers
-        .map(|(listener, picker)| ([("listener", *listener)], MetricValue::Count(picker.failover_count())));
-    encode_family(encoder, &descriptors::FAILOVERS, failovers)
 }
 
 /// Encodes the cache metrics. Listeners without a cache have no series.
@@ -276,13 +225,8 @@ fn encode_caches(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerM
     };
     let caching: Vec<_> =
         listeners.iter().filter_map(|listener| Some((&*listener.name, counters(listener)?))).collect();
-    let requests = caching.iter().flat_map(|(listener, counters)| {
-        CacheResult::ALL.into_iter().map(|result| {
-            let count = counters.results[result as usize].load(Ordering::Relaxed);
-            ([("listener", *listener), ("result", result.name())], MetricValue::Count(count))
-        })
-    });
-    encode_family(encoder, &descriptors::CACHE_REQUESTS, requests)?;
+    let results = CacheResult::ALL.map(CacheResult::name);
+    encode_counts(encoder, &descriptors::CACHE_REQUESTS, &caching, &results, |cache| &cache.results)?;
     let misses = listeners
         .iter()
         .filter_map(|listener| Some((&*listener.name, listener.filters.borrow().cache()?.misses.load())));
@@ -292,17 +236,27 @@ fn encode_caches(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerM
         })
     });
     encode_family(encoder, &descriptors::CACHE_MISSES, misses)?;
-    let bytes = caching.iter().map(|(listener, counters)| {
-        ([("listener", *listener)], MetricValue::Count(counters.bytes_served.load(Ordering::Relaxed)))
-    });
-    encode_family(encoder, &descriptors::CACHE_BYTES, bytes)?;
-    let aborted = caching.iter().flat_map(|(listener, counters)| {
-        AbortCause::ALL.into_iter().map(|cause| {
-            let count = counters.aborted_bodies[cause as usize].load(Ordering::Relaxed);
-            ([("listener", *listener), ("cause", cause.name())], MetricValue::Count(count))
-        })
-    });
-    encode_family(encoder, &descriptors::CACHE_ABORTED_BODIES, aborted)?;
+    type Total = fn(&CacheCounters) -> &AtomicU64;
+    let totals: [(_, Total); 4] = [
+        (&descriptors::CACHE_BYTES, |counters| &counters.bytes_served),
+        (&descriptors::CACHE_PREFETCHED_BYTES, |counters| &counters.prefetched_bytes),
+        (&descriptors::CACHE_UNUSED_PREFETCHES, |counters| &counters.unused_prefetches),
+        (&descriptors::CACHE_UNUSED_BYTES, |counters| &counters.unused_prefetched_bytes),
+    ];
+    for (descriptor, total) in totals {
+        let series = caching.iter().map(|(listener, counters)| {
+            ([("listener", *listener)], MetricValue::Count(total(counters).load(Ordering::Relaxed)))
+        });
+        encode_family(encoder, descriptor, series)?;
+    }
+    let added = AddedRequest::ALL.map(AddedRequest::name);
+    encode_counts(encoder, &descriptors::CACHE_ADDED_REQUESTS, &caching, &added, |cache| {
+        &cache.added_requests
+    })?;
+    let aborts = AbortCause::ALL.map(AbortCause::name);
+    encode_counts(encoder, &descriptors::CACHE_ABORTED_BODIES, &caching, &aborts, |cache| {
+        &cache.aborted_bodies
+    })?;
     let rejections = listeners.iter().filter_map(|listener| {
         Some((
             [("listener", &*listener.name)],
@@ -318,7 +272,7 @@ fn encode_cache_groups(
 ) -> fmt::Result {
     let mut encode = |metric, value: fn(&CacheGroup) -> u64| {
         let series = listeners.iter().filter_map(|listener| {
-            let count = value(listener.filters.borrow().cache_group()?);
+            let count = value(listener.filters.borrow().cache_group.as_ref()?);
             Some(([("listener", &*listener.name)], MetricValue::Count(count)))
         });
         encode_family(encoder, metric, series)
@@ -336,12 +290,13 @@ fn encode_load(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerMet
         listener.connections() as u64
     })?;
     encode_by_listener(encoder, &descriptors::IN_FLIGHT, listeners, |listener| {
-        listener.sum(|worker| worker.inflight_requests.load(Ordering::Relaxed) as u64)
+        listener.workers.iter().map(|worker| worker.inflight_requests.load(Ordering::Relaxed) as u64).sum()
     })?;
-    let durations = listeners
-        .iter()
-        .map(|listener| (&*listener.name, listener.workers.iter().map(|worker| &worker.durations)));
-    encode_durations(encoder, &descriptors::REQUEST_DURATION, durations)
+    let durations = listeners.iter().map(|listener| {
+        let histograms = listener.workers.iter().map(|worker| &worker.durations);
+        ([("listener", listener.name())], Histogram::sum_all(histograms))
+    });
+    encode_histograms(encoder, &descriptors::REQUEST_DURATION, durations)
 }
 
 /// Returns the descriptors of all HTTP metrics by group, including those of the endpoint that is compatible

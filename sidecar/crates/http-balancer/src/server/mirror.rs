@@ -121,7 +121,7 @@ impl MirrorRequest {
             ..RequestEdits::default()
         });
         let filters = worker.filters();
-        let signers = filters.signers();
+        let signers = filters.signers.as_ref();
         let upstream_request = UpstreamRequest {
             request,
             edits: edits.unwrap_or_default(),

@@ -36,7 +36,7 @@ use crate::{
     settings::ListenerSettings,
     sign::Caller,
     stream::RequestUpload,
-    upstream::{ForwardError, UpstreamExchange, UpstreamRequest, forward},
+    upstream::{ForwardError, Result, UpstreamExchange, UpstreamRequest, forward},
 };
 
 /// The state that all phases of one request share.
@@ -124,7 +124,7 @@ async fn handle_request(
     let RequestBuffers { request, response, changes } = buffers;
     mesh_access::decline_optional_upgrade(&connection.downstream.context.peer, request);
     let filters = worker.filters();
-    let caller = match filters.signers().filter(|signers| signers.distinguishes_callers()) {
+    let caller = match filters.signers.as_ref().filter(|signers| signers.distinguishes_callers()) {
         Some(signers) => Box::pin(signers.identify(request)).await,
         None => Ok(Caller::Anonymous),
     };
@@ -318,7 +318,7 @@ impl<'a> RequestHandler<'a> {
         routed: &RoutedRequest<'_>,
         upstream_request: &UpstreamRequest<'_>,
         response: &mut ResponseHead,
-    ) -> Result<UpstreamExchange, ForwardError> {
+    ) -> Result<UpstreamExchange> {
         // Responses that are specific to an authenticated connection bypass the cache.
         let is_user_specific = self.had_pinned_connection || self.request.uses_connection_auth;
         let caching = self.filters.cache().filter(|_| routed.should_use_cache(self.request));
@@ -344,7 +344,8 @@ impl<'a> RequestHandler<'a> {
         // Another member would not know the route's own retries.
         let has_own_retries = !upstream_request.retry_policy.has_same_settings(&self.filters.retry);
         let group = self.worker.group_client().filter(|_| !has_own_retries);
-        let call = cache::CacheCall { cache, group, request, origin_result };
+        let call =
+            cache::CacheCall { cache, group, listener: Rc::clone(self.filters) as _, request, origin_result };
         pin_in_place(|| {
             cache::forward(upstream, downstream, pinned, upload, *upstream_request, response, call)
         })
@@ -526,7 +527,7 @@ fn build_upstream_request<'a>(
         site: routed.site,
         at_most_once,
         retry_policy: routed.route.map_or(&filters.retry, |route| &route.retry),
-        signers: filters.signers(),
+        signers: filters.signers.as_ref(),
         caller,
     }
 }

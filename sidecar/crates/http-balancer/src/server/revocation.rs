@@ -14,12 +14,15 @@ use super::worker::{HttpWorker, REVOCATION_GRACE_PERIOD};
 use crate::filters::{AuthorizedRequest, Reauthorization, mesh_access};
 
 /// Reauthorizes one request whenever the rules or credentials change.
+#[derive(derive_ctor::ctor)]
 pub(super) struct RevocationWatch<'a> {
     worker: &'a HttpWorker,
     request: AuthorizedRequest<'a>,
     auth_method: Option<AuthMethod>,
     /// The value of [`HttpWorker::auth_generation`] when the request was last checked.
+    /// Must have been read before the request was authenticated, so that no change is missed.
     generation: u64,
+    #[ctor(expr(WatchState::Allowed))]
     state: WatchState<'a>,
 }
 
@@ -32,17 +35,6 @@ enum WatchState<'a> {
 }
 
 impl<'a> RevocationWatch<'a> {
-    /// Starts watching a request for revoked access. `generation` must have been read before the request was
-    /// authenticated, so that no change is missed.
-    pub(super) fn new(
-        worker: &'a HttpWorker,
-        request: AuthorizedRequest<'a>,
-        auth_method: Option<AuthMethod>,
-        generation: u64,
-    ) -> Self {
-        Self { worker, request, auth_method, generation, state: WatchState::Allowed }
-    }
-
     /// Ready when the request must be terminated because its client is no longer authorized. The worker wakes
     /// all of its connections and streams when the rules or credentials change.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {

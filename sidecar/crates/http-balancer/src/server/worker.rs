@@ -5,6 +5,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    mem::DropGuard,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
     task::Waker,
@@ -113,12 +114,6 @@ pub(super) struct MirrorTasks {
     pub(super) buffer_usage: MirrorBufferUsage,
 }
 
-/// Keeps a waker [registered](HttpWorker::register_waker) until it is dropped.
-pub(super) struct WakerGuard {
-    worker: Rc<HttpWorker>,
-    waker_key: usize,
-}
-
 /// Counts a request as in flight, from its head until the end of its response.
 pub(crate) struct InflightRequest {
     worker: Rc<HttpWorker>,
@@ -146,7 +141,7 @@ impl HttpWorker {
             access_snapshot: RefCell::new(filters.access_snapshot()),
             auth_generation: Cell::new(0),
             mesh_rule_changes: RefCell::default(),
-            group_client: RefCell::new(filters.cache_group().map(GroupClient::new)),
+            group_client: RefCell::new(filters.cache_group.as_ref().map(GroupClient::new)),
             filters: RefCell::new(Rc::new(filters)),
             draining: Cell::new(false),
             tls: Arc::clone(&handles.tls),
@@ -165,7 +160,7 @@ impl HttpWorker {
 
     /// Makes changes to the mesh's access rules trigger reauthorization too.
     pub(super) fn follow_mesh_rules(&self, caller: &Caller) {
-        self.mesh_rule_changes.borrow_mut().get_or_insert_with(|| caller.rule_changes());
+        self.mesh_rule_changes.borrow_mut().get_or_insert_with(|| caller.rule_changes.clone());
     }
 
     /// Triggers reauthorization of all in-flight requests if the rules or credentials have changed.
@@ -194,10 +189,11 @@ impl HttpWorker {
         }
     }
 
-    /// Registers a connection or stream to be woken on every drain and every authentication change.
-    pub(super) fn register_waker(self: &Rc<Self>, waker: &Waker) -> WakerGuard {
+    /// Registers a connection or stream to be woken on every drain and every authentication change, until the
+    /// returned guard is dropped.
+    pub(super) fn register_waker(self: &Rc<Self>, waker: &Waker) -> impl Drop + use<> {
         let key = self.wakers.borrow_mut().insert(waker.clone());
-        WakerGuard { worker: Rc::clone(self), waker_key: key }
+        DropGuard::new(Rc::clone(self), move |worker| drop(worker.wakers.borrow_mut().try_remove(key)))
     }
 
     /// Takes buffers for one request from the pool. Return them with [`Self::release_buffers`].
@@ -215,7 +211,7 @@ impl HttpWorker {
     /// Installs new filters for subsequent requests.
     pub(super) fn replace_filters(&self, filters: Arc<Filters>) {
         self.filter_state.reset();
-        self.group_client.replace(filters.cache_group().map(GroupClient::new));
+        self.group_client.replace(filters.cache_group.as_ref().map(GroupClient::new));
         self.filters.replace(Rc::new(filters));
         self.reauthorize_if_auth_changed();
     }
@@ -265,12 +261,6 @@ impl MirrorTasks {
     pub(super) async fn shutdown(&self) {
         let mut tasks = self.tasks.take();
         tasks.shutdown().await;
-    }
-}
-
-impl Drop for WakerGuard {
-    fn drop(&mut self) {
-        self.worker.wakers.borrow_mut().try_remove(self.waker_key);
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) async fn run(mut handles: WorkerHandles) {
     let role = handles.role;
     let enforcer = Rc::clone(&worker.client_cert_authorizations).enforce(move || match role {
         WorkerRole::Clients => enforced.tls()?.client_policy(),
-        WorkerRole::CacheGroup => Some(enforced.filters().cache_group()?.tls.client_policy()),
+        WorkerRole::CacheGroup => Some(enforced.filters().cache_group.as_ref()?.tls.client_policy()),
     });
     let _enforcer_task = AbortOnDropHandle::new(spawn_local(enforcer));
     let mut connections = JoinSet::new();

@@ -4,12 +4,12 @@
 //! and it then signs with those very credentials. The origin therefore decides as it would without the sidecar. The
 //! random keys of the pod and of commands, and `anySessionActsAsPod`, are the exceptions, which act as the pod's identity.
 
-use std::{env, sync::Arc, time::SystemTime};
+use std::{env, sync::Arc};
 
 use aws_credential_types::Credentials;
 use crds::s3_clients::POD_KEY_VARIABLES;
 use sidecar_http_types::{message::RequestHead, reply::S3Refusal};
-use sidecar_s3_cache::credentials::{CredentialsEndpoint, EnvFrom, Keyring, Principal};
+use sidecar_s3_cache::credentials::{CredentialsEndpoint, EnvFrom, Keyring, Principal, has_expired};
 
 use super::{
     Sigv4Signer, SiteSigners,
@@ -17,6 +17,8 @@ use super::{
     sigv2,
     sigv4::TOKEN_HEADER,
 };
+
+type Result<T, E = S3Refusal> = std::result::Result<T, E>;
 
 /// The query parameters of signature versions 4 and 2.
 const SIGNATURE_PARAMETERS: [&str; 11] = [
@@ -98,7 +100,7 @@ impl Proof {
 impl SiteSigners {
     /// Identifies the caller. A presigned URL that verifies loses its signature, which is valid only for the
     /// listener's address, and becomes an ordinary request.
-    pub(crate) async fn identify(&self, request: &mut RequestHead) -> Result<Caller, S3Refusal> {
+    pub(crate) async fn identify(&self, request: &mut RequestHead) -> Result<Caller> {
         let Some(signer) = self.pod_signers().next() else { return Ok(Caller::Anonymous) };
         let is_presigned = request.is_presigned_url();
         let proof = match (request.fields.get_all("authorization").count(), is_presigned) {
@@ -121,11 +123,7 @@ impl SiteSigners {
     }
 
     /// Returns `None` if only the origin can judge the signature.
-    async fn verify(
-        &self,
-        claim: Option<Claim<'_>>,
-        signer: &Sigv4Signer,
-    ) -> Result<Option<Proof>, S3Refusal> {
+    async fn verify(&self, claim: Option<Claim<'_>>, signer: &Sigv4Signer) -> Result<Option<Proof>> {
         let claim = claim.filter(|claim| !claim.names_other_service(&signer.settings.service));
         let Some(claim) = claim else { return Ok(None) };
         let candidates = self.find_held(claim.access_key(), claim.token.as_deref()).await;
@@ -147,11 +145,7 @@ impl SiteSigners {
     }
 
     /// A URL that does not verify keeps its signature, which is valid for any host.
-    async fn verify_v2(
-        &self,
-        request: &RequestHead,
-        signer: &Sigv4Signer,
-    ) -> Result<Option<Proof>, S3Refusal> {
+    async fn verify_v2(&self, request: &RequestHead, signer: &Sigv4Signer) -> Result<Option<Proof>> {
         let parameter = |name| query_parameter(request, name);
         let Some(access_key) = parameter("AWSAccessKeyId") else { return Ok(None) };
         let mut candidates =
@@ -160,9 +154,7 @@ impl SiteSigners {
             return Ok(None);
         };
         let expiry = parameter("Expires").and_then(|expiry| expiry.parse().ok());
-        if signer.clocks().into_iter().all(|now| Some(now) > expiry) {
-            return Err(S3Refusal::ExpiredUrl);
-        }
+        signer.clocks().into_iter().any(|now| Some(now) <= expiry).ok_or(S3Refusal::ExpiredUrl)?;
         if has_expired(&held) { Err(S3Refusal::ExpiredSession) } else { Ok(Some(proof)) }
     }
 
@@ -203,8 +195,4 @@ impl SiteSigners {
         }
         find()
     }
-}
-
-fn has_expired(credentials: &Credentials) -> bool {
-    credentials.expiry().is_some_and(|expiry| expiry <= SystemTime::now())
 }

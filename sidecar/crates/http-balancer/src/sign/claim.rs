@@ -113,9 +113,7 @@ impl<'a> Claim<'a> {
             Some(seconds) => (seconds.parse().unwrap_or(-1), S3Refusal::EarlyUrl, S3Refusal::ExpiredUrl),
             None => (MAX_SKEW_SECS, S3Refusal::TimeTooSkewed, S3Refusal::TimeTooSkewed),
         };
-        if !(0..=MAX_URL_LIFETIME_SECS).contains(&lifetime) {
-            return Err(S3Refusal::MalformedSignature);
-        }
+        (0..=MAX_URL_LIFETIME_SECS).contains(&lifetime).ok_or(S3Refusal::MalformedSignature)?;
         if !clocks.iter().any(|now| (-MAX_SKEW_SECS..=lifetime).contains(&(now - signed_at))) {
             return Err(if clocks[0] > signed_at { late } else { early });
         }

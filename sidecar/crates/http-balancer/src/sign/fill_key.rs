@@ -126,7 +126,7 @@ impl FillKey {
 }
 
 /// Hashes the host and the first directory, one of which names the bucket.
-fn hash_bucket(request: &RequestHead) -> u64 {
+pub(crate) fn hash_bucket(request: &RequestHead) -> u64 {
     let path = request.path();
     let end = memchr::memchr_iter(b'/', path).nth(1).unwrap_or(0);
     stable_hash(&[request.host(), &path[..end]].concat())

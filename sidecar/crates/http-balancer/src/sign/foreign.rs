@@ -30,10 +30,13 @@ const VERDICT_TTL: Duration = Duration::from_secs(60);
 /// How long a refusal is reported. It exceeds the interval at which the operator polls for problems.
 const PROBLEM_TTL: Duration = Duration::from_secs(600);
 
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
+#[ctor(pub(super) new)]
 pub(crate) struct ForeignCallers {
     /// Whether the origin answers a client's host as it answers its own, by that host and the bucket's path.
+    #[ctor(expr(Map::new(MAX_VERDICTS)))]
     verdicts: Map<SignedAddress, (bool, Instant)>,
+    #[ctor(default)]
     last_refusal: Mutex<Option<(S3Refusal, Instant)>>,
 }
 
@@ -60,10 +63,6 @@ impl HostComparison {
 }
 
 impl ForeignCallers {
-    pub(super) fn new() -> Self {
-        Self { verdicts: Map::new(MAX_VERDICTS), last_refusal: Mutex::default() }
-    }
-
     pub(crate) fn verdict(&self, hosts: &HostComparison) -> Option<bool> {
         let (is_accepted, since) = self.verdicts.get(&hosts.at_client_host)?;
         (since.elapsed() < VERDICT_TTL).then_some(is_accepted)

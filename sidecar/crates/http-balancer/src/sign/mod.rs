@@ -50,8 +50,12 @@ use self::{
     },
 };
 pub(super) use self::{
-    addressing::SignedAddress, caller::Caller, fill_key::FillKey, foreign::HostComparison,
-    regions::Destination, sigv4::sha256_hex,
+    addressing::SignedAddress,
+    caller::Caller,
+    fill_key::{FillKey, hash_bucket},
+    foreign::HostComparison,
+    regions::Destination,
+    sigv4::sha256_hex,
 };
 use crate::stream::{ChunkSigner, EMPTY_SHA256};
 

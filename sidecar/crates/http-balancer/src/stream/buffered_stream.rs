@@ -28,12 +28,14 @@ const MAX_INLINE_BODY_BYTES: usize = 4 * 1024;
 const RETAINED_OUTPUT_CAPACITY: usize = 2 * 1024;
 
 /// A [`Transport`] with input and output buffers.
+#[derive(getset::CopyGetters)]
 pub(crate) struct BufferedStream {
     pub(crate) transport: Transport,
     /// Unconsumed input. `None` while empty, so that an idle connection holds no buffer.
     input: Option<Buffer>,
     pub(crate) output: OutputBuffer,
     /// Total bytes written to the transport.
+    #[getset(get_copy = "pub(crate)")]
     pub(super) bytes_written: u64,
 }
 
@@ -357,11 +359,6 @@ impl BufferedStream {
         }
     }
 
-    /// Returns the total number of bytes written to the transport.
-    pub(crate) fn bytes_written(&self) -> u64 {
-        self.bytes_written
-    }
-
     /// Returns `true` if no data has arrived and the peer has not closed the connection.
     pub(crate) fn is_idle_and_open(&mut self) -> bool {
         let is_unreadable = self.transport.as_tcp().is_some_and(|socket| !socket.is_readable());
@@ -380,36 +377,6 @@ impl BufferedStream {
     /// Returns `true` if all queued output has been sent.
     pub(crate) fn is_flushed(&self) -> bool {
         self.output.is_empty() && !self.output.needs_flush
-    }
-}
-
-impl AsyncWrite for BufferedStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.transport).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.transport).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.transport.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.transport).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.transport).poll_shutdown(context)
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) use self::{
     half_close::{HalfCloseProbe, NextOutput},
     http2::{PeerReset, UnprocessedRequest},
     mirror::{MirrorBufferUsage, MirrorFanout, MirroredBody},
-    pump::{BodyPump, BodyTap, ChunkSigner, EMPTY_SHA256, PumpError, SignatureChain},
+    pump::{BodyPump, BodyTap, ChunkSigner, EMPTY_SHA256, PumpError, SignatureChain, TeeTap},
     transport::Transport,
     tunnel_lease::TunnelLease,
     upload::{RequestUpload, UploadError},

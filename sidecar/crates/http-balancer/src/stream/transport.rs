@@ -72,7 +72,7 @@ impl Transport {
     /// If the client has reset its stream or connection, arranges for the same to happen to this backend's.
     pub(crate) fn propagate_reset(&mut self, client: &Self) {
         match (self, client, client.peer_reset_reason()) {
-            (Self::Http2Upstream(upstream), _, Some(reason)) => upstream.set_reset_reason(reason),
+            (Self::Http2Upstream(upstream), _, Some(reason)) => upstream.reset_reason = reason,
             (Self::Socket(backend), Self::Socket(client), _) if client.socket().has_failed() => {
                 backend.reset_on_drop()
             }
@@ -162,7 +162,7 @@ impl Transport {
     pub(super) fn http2_body(&mut self) -> Option<&mut Http2BodyWriter> {
         match self {
             Self::Http2Downstream(downstream) => downstream.body(),
-            Self::Http2Upstream(upstream) => Some(upstream.body()),
+            Self::Http2Upstream(upstream) => Some(&mut upstream.body),
             Self::Socket(_) | Self::Cached(_) | Self::AppendedMd5(_) | Self::Mirrored(_) => None,
         }
     }
@@ -262,52 +262,7 @@ impl Transport {
     }
 }
 
-/// Delegates a call to the transport inside each variant.
-macro_rules! each {
-    ($self:ident, $inner:ident => $call:expr) => {
-        match $self.get_mut() {
-            Self::Socket($inner) => $call,
-            Self::Http2Downstream($inner) => $call,
-            Self::Http2Upstream($inner) => $call,
-            Self::Cached($inner) => $call,
-            Self::AppendedMd5($inner) => $call,
-            Self::Mirrored($inner) => $call,
-        }
-    };
-}
-
-impl AsyncRead for Transport {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        each!(self, inner => Pin::new(inner).poll_read(context, buffer))
-    }
-}
-
-impl AsyncWrite for Transport {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        each!(self, inner => Pin::new(inner).poll_write(context, bytes))
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        each!(self, inner => Pin::new(inner).poll_write_vectored(context, slices))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.socket().is_some_and(Stream::is_write_vectored)
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        each!(self, inner => Pin::new(inner).poll_flush(context))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        each!(self, inner => Pin::new(inner).poll_shutdown(context))
-    }
-}
+sidecar_net::impl_async_io!(
+    Transport,
+    Socket | Http2Downstream | Http2Upstream | Cached | AppendedMd5 | Mirrored
+);

@@ -51,15 +51,19 @@ impl From<PumpError> for UploadError {
 }
 
 /// The transfer of a request body to a backend.
+#[derive(getset::CopyGetters)]
 pub(crate) struct RequestUpload {
     framing: Framing,
     pump: BodyPump,
     /// Whether the body is held back until a `100 Continue`.
-    awaiting_continue: bool,
+    #[getset(get_copy = "pub(crate)")]
+    is_awaiting_continue: bool,
     /// Whether the whole body has been sent.
-    complete: bool,
+    #[getset(get_copy = "pub(crate)")]
+    is_complete: bool,
     /// Whether the backend has stopped accepting the body. It may still respond.
-    stopped: bool,
+    #[getset(get_copy = "pub(crate)")]
+    is_stopped: bool,
     /// Covers a body that is buffered whole, or one signed chunk.
     reservation: Option<Reservation>,
 }
@@ -68,22 +72,22 @@ impl RequestUpload {
     /// Creates the upload for `request`. `max_bytes` limits the body size.
     pub(crate) fn new(request: &RequestHead, client: &BufferedStream, max_bytes: u64) -> Self {
         let framing = request.framing;
-        let complete = framing == Framing::None;
-        let awaiting_continue = request.expects_continue && !complete;
+        let is_complete = framing == Framing::None;
+        let is_awaiting_continue = request.expects_continue && !is_complete;
         let pump = BodyPump::new(framing, client).for_request_body().with_max_bytes(max_bytes);
-        Self { framing, pump, awaiting_continue, complete, stopped: false, reservation: None }
+        Self { framing, pump, is_awaiting_continue, is_complete, is_stopped: false, reservation: None }
     }
 
     /// Adds a tap that receives the whole body. Must be called before the first attempt.
     pub(crate) fn add_tap(&mut self, tap: Box<dyn BodyTap>) {
-        if self.complete { tap.finish() } else { self.pump.add_tap(tap) }
+        if self.is_complete { tap.finish() } else { self.pump.add_tap(tap) }
     }
 
     /// Prepares a new attempt, which sends the body from its first byte.
     pub(crate) fn start_attempt(&mut self, backend: &BufferedStream) {
-        self.stopped = false;
-        self.complete = self.framing == Framing::None;
-        if !self.complete {
+        self.is_stopped = false;
+        self.is_complete = self.framing == Framing::None;
+        if !self.is_complete {
             self.pump.restart(self.framing, backend);
         }
     }
@@ -104,11 +108,6 @@ impl RequestUpload {
     /// Frees the bytes retained for a retry.
     pub(crate) fn release_replay_buffer(&mut self) {
         self.pump.release_replay_buffer();
-    }
-
-    /// Returns `true` once the whole body has been sent.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.complete
     }
 
     /// Reads the whole body, up to `max_bytes`, before an attempt so that it can be hashed.
@@ -189,27 +188,18 @@ impl RequestUpload {
 
     /// Stops sending the body.
     pub(crate) fn stop(&mut self) {
-        self.stopped = true;
-    }
-
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.stopped
-    }
-
-    /// Returns `true` if the client is still waiting for `100 Continue`.
-    pub(crate) fn is_awaiting_continue(&self) -> bool {
-        self.awaiting_continue
+        self.is_stopped = true;
     }
 
     /// Starts forwarding the body after the client has received `100 Continue`.
     pub(crate) fn record_continue_sent(&mut self) {
-        self.awaiting_continue = false;
+        self.is_awaiting_continue = false;
     }
 
     /// Returns `true` while the upload is reading from the client. No other code may read from the client
     /// during that time.
     pub(crate) fn is_in_progress(&self) -> bool {
-        !(self.complete || self.awaiting_continue || self.stopped)
+        !(self.is_complete || self.is_awaiting_continue || self.is_stopped)
     }
 
     /// Returns `true` if everything received has been forwarded and the rest of the body is outstanding.
@@ -225,12 +215,12 @@ impl RequestUpload {
         client: &mut BufferedStream,
         backend: &mut BufferedStream,
     ) -> Poll<Result<(), UploadError>> {
-        if self.stopped {
+        if self.is_stopped {
             return Poll::Pending;
         }
-        if self.awaiting_continue || self.complete {
+        if self.is_awaiting_continue || self.is_complete {
             if !backend.is_flushed() && ready!(backend.poll_send(context, &[])).is_err() {
-                self.stopped = true;
+                self.is_stopped = true;
             }
             return Poll::Pending;
         }
@@ -242,10 +232,10 @@ impl RequestUpload {
         }
         match ready!(polled) {
             Ok(()) => {
-                self.complete = true;
+                self.is_complete = true;
                 self.pump.finish_tap();
             }
-            Err(PumpError::Sink(_)) => self.stopped = true,
+            Err(PumpError::Sink(_)) => self.is_stopped = true,
             Err(error) => return Poll::Ready(Err(error.into())),
         }
         Poll::Ready(Ok(()))

@@ -78,19 +78,16 @@ impl AttemptError {
 }
 
 /// Detects whether a transfer has made progress since the idle timer was set.
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub(crate) struct ProgressTracker {
     transferred_bytes: u64,
     /// The number of bytes in the kernel's send queue at the last check, or `None` if the queue was not
     /// queried. A change shows that a slow reader is making progress.
+    #[ctor(default)]
     unacked_bytes: Option<usize>,
 }
 
 impl ProgressTracker {
-    pub(crate) fn new(transferred_bytes: u64) -> Self {
-        Self { transferred_bytes, unacked_bytes: None }
-    }
-
     /// Returns `true` if there was progress since the last call. `unacked_bytes` queries the kernel's send
     /// queue, and is called only if `transferred_bytes` is unchanged.
     pub(crate) fn check_progress(

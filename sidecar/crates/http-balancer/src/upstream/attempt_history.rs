@@ -25,7 +25,10 @@ const MAX_GOAWAY_RETRIES: usize = 30;
 /// After this many pooled connections turn out to be closed, the request uses only new ones.
 const MAX_STALE_POOLED_CONNECTIONS: usize = 8;
 
+#[derive(getset::CopyGetters)]
 pub(crate) struct AttemptHistory {
+    /// The number of times that the request was sent to a backend that may have processed it.
+    #[getset(get_copy = "pub(crate)")]
     sent_count: usize,
     /// The sticky session that the request belongs to.
     pub(super) session: Option<SessionHash>,
@@ -101,11 +104,6 @@ impl AttemptHistory {
                 .failures
                 .as_ref()
                 .is_none_or(|failures| failures.stale_connection_count < MAX_STALE_POOLED_CONNECTIONS)
-    }
-
-    /// Returns how many times the request was sent to a backend that may have processed it.
-    pub(crate) fn sent_count(&self) -> usize {
-        self.sent_count
     }
 
     pub(crate) fn record_sent(&mut self) {

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     metrics::{BackendCounters, CacheCounters},
-    stream::{BodyTap, BufferedStream, CachedBodyStream, PumpError, RequestUpload},
+    stream::{BodyTap, BufferedStream, CachedBodyStream, PumpError, RequestUpload, TeeTap},
 };
 
 /// A request whose response head has been received. Dropping it closes the connection.
@@ -107,6 +107,19 @@ impl UpstreamExchange {
     /// Also writes the response body to `copy`, to fill the cache.
     pub(crate) fn with_body_tap(self, tap: Option<impl BodyTap + 'static>) -> Self {
         Self { body_tap: tap.map(|tap| Box::new(tap) as _), ..self }
+    }
+
+    /// Adds a tap to any that the body has.
+    pub(crate) fn add_body_tap(&mut self, tap: Box<dyn BodyTap>) {
+        self.body_tap = Some(TeeTap::join(self.body_tap.take(), tap));
+    }
+
+    pub(crate) fn has_body_tap(&self) -> bool {
+        self.body_tap.is_some()
+    }
+
+    pub(crate) fn is_from_cache(&self) -> bool {
+        matches!(self.source, ResponseSource::Cache(_))
     }
 
     pub(crate) fn take_body_tap(&mut self) -> Option<Box<dyn BodyTap>> {

@@ -36,7 +36,7 @@ use sidecar_net::{HopChain, Stream};
 pub(super) use self::{
     attempt::{Attempt, AttemptError, ProgressTracker},
     exchange::{RemoteCache, UpstreamExchange},
-    forward::{ForwardError, ResumeContext, UpstreamRequest, forward},
+    forward::{ForwardError, Result, ResumeContext, UpstreamRequest, forward},
     pinned::{PinnedConnection, PinnedHttp2},
     slow_response::SlowResponseAction,
 };
@@ -85,10 +85,7 @@ impl Upstream {
             retry_budget,
             pool_context: Rc::new(PoolContext { limit_violations, settings }),
             hop_chain: Arc::clone(hops),
-            backends: RefCell::new(Rc::new(BackendSnapshot {
-                picker: Arc::new(BackendPicker::empty()),
-                pools: Vec::new(),
-            })),
+            backends: RefCell::new(Rc::new(BackendSnapshot { picker: Arc::default(), pools: Vec::new() })),
             rng: RefCell::new(fastrand::Rng::new()),
             recovery_waiters: RecoveryWaiters::default(),
             scheduled_probes: ScheduledProbes::default(),

@@ -27,6 +27,7 @@ struct ScheduledProbe {
 }
 
 /// Schedules a probe when dropped, unless it has been dismissed.
+#[derive(derive_ctor::ctor)]
 pub(super) struct UnansweredGuard<'a> {
     upstream: &'a Upstream,
     pool: &'a Rc<ConnectionPool>,
@@ -50,15 +51,6 @@ impl ScheduledProbes {
 }
 
 impl<'a> UnansweredGuard<'a> {
-    pub(super) fn new(
-        upstream: &'a Upstream,
-        pool: &'a Rc<ConnectionPool>,
-        request: &'a RequestHead,
-        started_at: Instant,
-    ) -> Self {
-        Self { upstream, pool, request, started_at }
-    }
-
     pub(super) fn schedule_probe(&self) {
         // A sole backend gets the traffic anyway, and the mesh sends applications no requests of its own.
         if self.upstream.backends().pools.len() < 2

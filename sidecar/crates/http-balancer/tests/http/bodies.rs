@@ -185,6 +185,30 @@ async fn early_response_reaches_uploading_client() {
     assert_eq!((response.status(), response.text().as_str()), (403, "no"));
 }
 
+/// A client whose socket has taken the whole body would otherwise send its next request on a connection that closes.
+#[tokio::test]
+async fn early_response_announces_the_close() {
+    for (response, closes) in [
+        ("HTTP/1.1 503 Slow Down\r\nContent-Length: 2\r\nConnection: close\r\n\r\nno", true),
+        ("HTTP/1.1 403 Forbidden\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", true),
+        ("HTTP/1.1 202 Accepted\r\nContent-Length: 2\r\n\r\nok", true),
+        ("HTTP/1.1 204 No Content\r\n\r\n", true),
+        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n", false),
+    ] {
+        let backend = MockBackend::start(move |mut conn| async move {
+            conn.read_request_head().await.unwrap();
+            conn.send(response).await;
+            let _ = conn.reader.read_to_end(&mut Vec::new()).await;
+        })
+        .await;
+        let sidecar = TestSidecar::start(&[backend.address]).await;
+        let mut client = sidecar.client().await;
+        client.send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\nabc").await;
+        let head = client.receive_head().await;
+        assert_eq!(head.header("connection") == Some("close"), closes, "{response:?}");
+    }
+}
+
 #[tokio::test]
 async fn streams_bodies_full_duplex() {
     let backend = MockBackend::start(|mut conn| async move {

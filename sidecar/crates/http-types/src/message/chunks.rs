@@ -12,14 +12,15 @@ use super::trailers::{self, MAX_TRAILERS_BYTES};
 const MAX_SIZE_LINE_LEN: u32 = 256;
 
 /// An incremental parser for a chunked body.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, getset::CopyGetters)]
 pub struct ChunkParser {
     state: ChunkState,
     /// Whether to repair a [`ChunkDefect`] instead of rejecting it.
     lenient: bool,
     /// The chunk size parsed so far or, within chunk data, the number of bytes remaining.
     size: u64,
-    /// Sum of the chunk sizes seen so far.
+    /// The body length so far, including all of the current chunk.
+    #[getset(get_copy = "pub")]
     declared_len: u64,
     /// Bytes consumed of the current size line, or of the whole trailer section.
     size_line_or_trailers_len: u32,
@@ -140,11 +141,6 @@ impl ChunkParser {
         self.state == ChunkState::Start
     }
 
-    /// Returns the body length so far, including all of the current chunk.
-    pub fn declared_len(&self) -> u64 {
-        self.declared_len
-    }
-
     /// Consumes the longest segment of one kind from the start of `bytes`, stopping at a
     /// [defect](Self::framing_defect_at). `bytes` must not be empty or start with a defect.
     pub fn parse_segment(&mut self, bytes: &[u8]) -> Result<ChunkSegment, ChunkError> {
@@ -201,9 +197,8 @@ impl ChunkParser {
             }
             (ChunkState::Size, _) if byte.is_ascii_hexdigit() => {
                 self.count_metadata_byte(MAX_SIZE_LINE_LEN)?;
-                if self.size >> 58 != 0 || self.size_line_or_trailers_len > 16 {
-                    return Err(ChunkError::Malformed);
-                }
+                (self.size >> 58 == 0 && self.size_line_or_trailers_len <= 16)
+                    .ok_or(ChunkError::Malformed)?;
                 self.size = self.size << 4 | u64::from(hex_value(byte));
                 Ok(ChunkState::Size)
             }

@@ -9,6 +9,7 @@ use super::{
     MAX_CONNECTION_OPTIONS,
     proxy_header::{ProxyHeader, ProxyHeaderSet},
     summary::{HeaderSummary, TransferEncoding},
+    write_header_line,
 };
 
 pub(super) const CONNECTION_UPGRADE_LINE: &[u8] = b"Connection: Upgrade\r\n";
@@ -121,9 +122,7 @@ impl HeaderFields {
         let http2::HeaderField { id: header_id, name, value, never_indexed } = field;
         let value = value.trim_ascii();
         let start = to_offset(self.raw.len());
-        for part in [name, b": ", value, b"\r\n"] {
-            self.raw.extend_from_slice(part);
-        }
+        write_header_line(&mut self.raw, name, value);
         self.end_offset = to_offset(self.raw.len());
         let name_end = start + to_offset(name.len());
         let field = FieldEntry {
@@ -330,9 +329,7 @@ impl HeaderFields {
     /// Writes each field in canonical form instead of copying its original line.
     fn write_normalized(&self, out: &mut Vec<u8>, omit: impl Fn(&FieldEntry) -> bool) {
         for field in self.fields.iter().filter(|field| !omit(field)) {
-            for part in [self.name(field), b": ", self.value(field), b"\r\n"] {
-                out.extend_from_slice(part);
-            }
+            write_header_line(out, self.name(field), self.value(field));
         }
     }
 
@@ -359,9 +356,7 @@ impl HeaderFields {
 
     pub(super) fn write_upgrade_protocols(&self, out: &mut Vec<u8>) {
         for protocol in self.values_by_kind(ProxyHeader::Upgrade) {
-            out.extend_from_slice(b"Upgrade: ");
-            out.extend_from_slice(protocol);
-            out.extend_from_slice(b"\r\n");
+            write_header_line(out, "Upgrade", protocol);
         }
     }
 }

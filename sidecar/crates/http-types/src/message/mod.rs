@@ -65,6 +65,14 @@ pub fn parse_header_lines(text: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
+/// Appends the line `name: value`. The caller must have validated both.
+#[inline]
+pub fn write_header_line(out: &mut Vec<u8>, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+    for part in [name.as_ref(), b": ", value.as_ref(), b"\r\n"] {
+        out.extend_from_slice(part);
+    }
+}
+
 /// Returns `true` if an application could treat the two header names as equal. CGI and WSGI expose headers as
 /// variables, and cannot distinguish `_` from `-`.
 pub fn is_equivalent_header_name(name: &[u8], other: &str) -> bool {

@@ -15,6 +15,7 @@ use super::{
     is_equivalent_header_name, parse_header_lines,
     proxy_header::ProxyHeader,
     summary::{ContentLength, HeaderSummary},
+    write_header_line,
 };
 
 /// Bytes that are invalid in a host and that some parsers treat as the end of it.
@@ -241,9 +242,7 @@ impl RequestHead {
         // `:path` must be a path or `*`, because an absolute URL could name a different host. It must also be
         // valid UTF-8 to be forwarded as an HTTP/1.1 target.
         let is_path = pseudo_headers.path.starts_with(b"/") || pseudo_headers.path == b"*";
-        if !is_path || std::str::from_utf8(pseudo_headers.path).is_err() {
-            return Err(BadRequest::InvalidTarget);
-        }
+        (is_path && std::str::from_utf8(pseudo_headers.path).is_ok()).ok_or(BadRequest::InvalidTarget)?;
         match (pseudo_headers.authority, self.fields.values_by_kind(ProxyHeader::Host).next()) {
             (Some(authority), Some(host)) if !authority.eq_ignore_ascii_case(host) => {
                 self.authority = None;
@@ -332,9 +331,7 @@ impl RequestHead {
     fn parse_target(&mut self, range: Range<usize>) -> Result<(), BadRequest> {
         self.authority = None;
         self.path = range.clone();
-        if self.method == Method::Connect {
-            return Err(BadRequest::ConnectUnsupported);
-        }
+        (self.method != Method::Connect).ok_or(BadRequest::ConnectUnsupported)?;
         let target = &self.fields.as_bytes()[range.clone()];
         if target.starts_with(b"/") || target == b"*" {
             return Ok(());
@@ -348,9 +345,7 @@ impl RequestHead {
         let rest = &target[scheme.len()..];
         let end = rest.iter().position(|byte| matches!(byte, b'/' | b'?' | b'#')).unwrap_or(rest.len());
         let host_start = rest[..end].iter().rposition(|byte| *byte == b'@').map_or(0, |at| at + 1);
-        if host_start == end {
-            return Err(BadRequest::InvalidTarget);
-        }
+        (host_start != end).ok_or(BadRequest::InvalidTarget)?;
         let start = range.start + scheme.len();
         self.authority = Some(start + host_start..start + end);
         self.path = start + end..range.end;
@@ -358,9 +353,7 @@ impl RequestHead {
     }
 
     fn validate(&mut self, summary: &HeaderSummary) -> Result<(), BadRequest> {
-        if summary.too_many_connection_options {
-            return Err(BadRequest::HeadTooLarge);
-        }
+        (!summary.too_many_connection_options).ok_or(BadRequest::HeadTooLarge)?;
         let is_http10 = self.version == Version::Http10;
         self.is_host_missing = summary.host_count == 0;
         if summary.host_count > 1 || self.is_host_missing && !is_http10 {
@@ -530,9 +523,7 @@ impl RequestHead {
         let omits_host = is_http10 && host.is_none() && self.host().is_empty();
         let rewrites_host = self.authority.is_some() || self.is_host_missing || host.is_some() || omits_host;
         if rewrites_host && !omits_host {
-            out.extend_from_slice(b"Host: ");
-            out.extend_from_slice(host.map_or(self.host(), str::as_bytes));
-            out.extend_from_slice(b"\r\n");
+            write_header_line(out, "Host", host.map_or(self.host(), str::as_bytes));
         }
         let omits_any = edits.may_omit_headers();
         let omit = |kind: ProxyHeader, name: &[u8]| {
@@ -568,9 +559,7 @@ impl RequestHead {
             && let Some(option) =
                 if is_http10 { connection.option() } else { Some(connection.tunnel_option()) }
         {
-            for part in ["Connection: ", option, "\r\n"] {
-                out.extend_from_slice(part.as_bytes());
-            }
+            write_header_line(out, "Connection", option);
         }
         if self.requests_upgrade {
             self.fields.write_upgrade_protocols(out);

@@ -15,6 +15,7 @@ use super::{
     proxy_header::ProxyHeader,
     request::describe_parse_error,
     summary::{ContentLength, HeaderSummary, TransferEncoding},
+    write_header_line,
 };
 
 /// A parsed response head. Reused between responses.
@@ -161,14 +162,10 @@ impl ResponseHead {
             ContentLength::Repeated(length) => Some(length),
             _ => None,
         };
-        if summary.too_many_connection_options {
-            return Err(BadResponse::HeadTooLarge);
-        }
+        (!summary.too_many_connection_options).ok_or(BadResponse::HeadTooLarge)?;
         self.framing =
             if self.is_bodiless(request) { Framing::None } else { Framing::for_response(version, summary)? };
-        if self.status == 101 && !request.requests_upgrade {
-            return Err(BadResponse::UnexpectedUpgrade);
-        }
+        (self.status != 101 || request.requests_upgrade).ok_or(BadResponse::UnexpectedUpgrade)?;
         self.uses_connection_auth = summary.uses_connection_auth;
         let is_http10 = version == Version::Http10;
         // If a response that must have no body declares chunked encoding, the server may still send the final
@@ -214,17 +211,13 @@ impl ResponseHead {
 
     /// Appends a header for the client.
     pub fn add_header(&mut self, name: &str, value: &str) {
-        for part in [name, ": ", value, "\r\n"] {
-            self.added_headers.extend_from_slice(part.as_bytes());
-        }
+        write_header_line(&mut self.added_headers, name, value);
     }
 
     /// Forwards `Keep-Alive`, for a client whose connection ends with the backend's idle timeout.
     pub fn forward_keep_alive_hint(&mut self) {
         if let Some(value) = self.fields.get("keep-alive") {
-            for part in [b"Keep-Alive: ", value, b"\r\n"] {
-                self.added_headers.extend_from_slice(part);
-            }
+            write_header_line(&mut self.added_headers, "Keep-Alive", value);
         }
     }
 

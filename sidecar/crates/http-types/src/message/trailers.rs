@@ -2,6 +2,7 @@
 
 use super::{
     CLIENT_ID_HEADER, MAX_HEAD_BYTES, grpc::GrpcStatus, is_equivalent_header_name, parse_header_lines,
+    write_header_line,
 };
 
 /// Maximum total size of a message's trailers.
@@ -25,9 +26,7 @@ impl Trailers {
         {
             return Err(BadTrailers);
         }
-        for part in [name, b": ", value, b"\r\n"] {
-            self.0.extend_from_slice(part);
-        }
+        write_header_line(&mut self.0, name, value);
         Ok(())
     }
 

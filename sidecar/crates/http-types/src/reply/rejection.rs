@@ -79,26 +79,24 @@ pub enum Rejection {
     Overloaded,
 }
 
-crds::named_enum! {
-    /// The category of a rejection, as reported in the access log and in metrics.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum RejectionCause {
-        BadRequest,
-        BodyTooLarge,
-        RateLimited,
-        Unauthorized,
-        Forbidden,
-        KeysUnavailable = "NoKeys",
-        NoBackend,
-        BackendsFull,
-        BackendsFailed,
-        TimedOut,
-        NotCached,
-        NoRoute,
-        InvalidRoute,
-        AuthUnavailable,
-        Overloaded,
-    }
+/// The category of a rejection, as reported in the access log and in metrics.
+#[crds::apply(crds::named_enum!)]
+pub enum RejectionCause {
+    BadRequest,
+    BodyTooLarge,
+    RateLimited,
+    Unauthorized,
+    Forbidden,
+    KeysUnavailable = "NoKeys",
+    NoBackend,
+    BackendsFull,
+    BackendsFailed,
+    TimedOut,
+    NotCached,
+    NoRoute,
+    InvalidRoute,
+    AuthUnavailable,
+    Overloaded,
 }
 
 impl Rejection {

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     budget::{Micros, SECOND},
-    error::{Error, Reason},
+    error::{Error, Reason, Result},
     event::{Event, ResetCause},
     frame::{self, FrameHeader},
     head::MAX_HEADER_LIST_BYTES,
@@ -63,7 +63,7 @@ impl Connection {
         &mut self,
         header: FrameHeader,
         payload: &[u8],
-    ) -> Result<Option<Event<'static>>, Error> {
+    ) -> Result<Option<Event<'static>>> {
         let FrameHeader { kind, stream: wire_id, .. } = header;
         let is_connection_level = matches!(kind, frame::SETTINGS | frame::PING | frame::GOAWAY);
         if kind != frame::WINDOW_UPDATE && is_connection_level != (wire_id == 0) {
@@ -87,7 +87,7 @@ impl Connection {
     }
 
     /// Validates a PRIORITY frame and otherwise ignores it, since RFC 7540 priorities are deprecated.
-    fn recv_priority(&mut self, wire_id: u32, payload: &[u8]) -> Result<Option<Event<'static>>, Error> {
+    fn recv_priority(&mut self, wire_id: u32, payload: &[u8]) -> Result<Option<Event<'static>>> {
         let reason = match *payload {
             [a, b, c, d, _] if u32::from_be_bytes([a, b, c, d]) & frame::MAX_U31 != wire_id => {
                 return Ok(None);
@@ -101,10 +101,8 @@ impl Connection {
         }
     }
 
-    fn recv_rst_stream(&mut self, wire_id: u32, reason: Reason) -> Result<Option<Event<'static>>, Error> {
-        if self.is_idle_stream(wire_id) {
-            return Err(Error::protocol("RST_STREAM on an idle stream"));
-        }
+    fn recv_rst_stream(&mut self, wire_id: u32, reason: Reason) -> Result<Option<Event<'static>>> {
+        (!self.is_idle_stream(wire_id)).ok_or(Error::protocol("RST_STREAM on an idle stream"))?;
         let Some(id) = self.streams.find(wire_id) else { return Ok(None) };
         if !self.mark_reset(id) {
             return Ok(None);
@@ -125,7 +123,7 @@ impl Connection {
         Ok(Some(Event::Reset { stream: id, reason, cause }))
     }
 
-    fn recv_settings(&mut self, header: FrameHeader, payload: &[u8]) -> Result<(), Error> {
+    fn recv_settings(&mut self, header: FrameHeader, payload: &[u8]) -> Result<()> {
         let (settings, rest) = payload.as_chunks::<6>();
         let is_ack = header.has_flag(frame::ACK);
         if !rest.is_empty() || is_ack && !payload.is_empty() {
@@ -152,7 +150,7 @@ impl Connection {
         Ok(())
     }
 
-    fn apply_setting(&mut self, id: u16, value: u32) -> Result<(), Error> {
+    fn apply_setting(&mut self, id: u16, value: u32) -> Result<()> {
         match id {
             HEADER_TABLE_SIZE => self.encoder.set_max_table_size(value),
             ENABLE_PUSH if value > u32::from(self.is_server) => {
@@ -174,7 +172,7 @@ impl Connection {
         Ok(())
     }
 
-    fn recv_ping(&mut self, header: FrameHeader, payload: &[u8]) -> Result<(), Error> {
+    fn recv_ping(&mut self, header: FrameHeader, payload: &[u8]) -> Result<()> {
         let Ok(payload) = <[u8; 8]>::try_from(payload) else {
             return Err(Error::new(Reason::FRAME_SIZE_ERROR, "invalid PING frame length"));
         };
@@ -189,7 +187,7 @@ impl Connection {
     }
 
     /// Handles GOAWAY: the peer accepts no new streams and will not process any above the last stream ID.
-    fn recv_goaway(&mut self, payload: &[u8]) -> Result<Option<Event<'static>>, Error> {
+    fn recv_goaway(&mut self, payload: &[u8]) -> Result<Option<Event<'static>>> {
         let Some(([a, b, c, d, reason @ ..], _)) = payload.split_first_chunk::<8>() else {
             return Err(Error::new(Reason::FRAME_SIZE_ERROR, "GOAWAY frame is too short"));
         };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::{Connection, NO_DEADLINE};
 use crate::{
     budget::Micros,
-    error::{Error, PeerLimit},
+    error::{PeerLimit, Result},
     frame,
 };
 
@@ -70,7 +70,7 @@ impl KeepaliveState {
         keepalive: Option<Keepalive>,
         has_streams: bool,
         output: &mut Vec<u8>,
-    ) -> Result<Micros, Error> {
+    ) -> Result<Micros> {
         let Some(keepalive) = keepalive else { return Ok(NO_DEADLINE) };
         let interval = to_micros(keepalive.interval);
         if self.ping_sent_at.is_none() {
@@ -83,9 +83,7 @@ impl KeepaliveState {
             }
         }
         let deadline = self.ping_sent_at.map_or(NO_DEADLINE, |sent| sent + to_micros(keepalive.timeout));
-        if now >= deadline {
-            return Err(PeerLimit::PingTimeout.into());
-        }
+        (now < deadline).ok_or(PeerLimit::PingTimeout)?;
         Ok(deadline.min(now + interval))
     }
 
@@ -134,7 +132,7 @@ impl Connection {
         self.keepalive.answer_held_pings(&mut self.output);
     }
 
-    pub(super) fn run_keepalive(&mut self) -> Result<Micros, Error> {
+    pub(super) fn run_keepalive(&mut self) -> Result<Micros> {
         self.keepalive.run_keepalive(
             self.now,
             self.settings.keepalive,

@@ -31,7 +31,7 @@ use self::{
 };
 use crate::{
     budget::{Micros, SECOND, TokenBucket},
-    error::{Error, PeerLimit, Reason},
+    error::{Error, PeerLimit, Reason, Result},
     event::{Event, ResetCause},
     frame::{MAX_U31, PREFACE},
     hpack::{Decoder, Encoder},
@@ -97,7 +97,7 @@ struct PeerState {
 }
 
 /// An HTTP/2 connection. It performs no I/O; see the crate documentation for how to drive it.
-#[derive(Debug)]
+#[derive(Debug, getset::CopyGetters)]
 pub struct Connection {
     is_server: bool,
     is_eager: bool,
@@ -128,6 +128,8 @@ pub struct Connection {
     recv_flow: RecvFlow,
     send_flow: SendFlow,
     keepalive: keepalive::KeepaliveState,
+    /// Whether [`receive`](Self::receive) may yield events without further input.
+    #[getset(get_copy = "pub")]
     has_pending_events: bool,
     output: Vec<u8>,
     output_offset: usize,
@@ -207,7 +209,7 @@ impl Connection {
 
     /// Advances the clock and runs expired timers. Call this first on every wakeup, and no later than the
     /// [deadline](Self::deadline).
-    pub fn tick(&mut self, now: Instant) -> Result<(), Error> {
+    pub fn tick(&mut self, now: Instant) -> Result<()> {
         self.set_time(now);
         if let Some(error) = self.error {
             return Err(error);
@@ -241,13 +243,11 @@ impl Connection {
         self.next_deadline = self.next_deadline.min(deadline);
     }
 
-    fn run_timers(&mut self) -> Result<(), Error> {
+    fn run_timers(&mut self) -> Result<()> {
         self.reclaim_unused_send_capacity();
         let mut deadline = self.run_keepalive()?;
         if self.is_server && self.peer.awaiting_settings {
-            if self.now >= PREFACE_TIMEOUT {
-                return Err(PeerLimit::PrefaceTimeout.into());
-            }
+            (self.now < PREFACE_TIMEOUT).ok_or(PeerLimit::PrefaceTimeout)?;
             deadline = deadline.min(PREFACE_TIMEOUT);
         }
         if let ShutdownState::FirstGoAwaySent(since) = self.shutdown {
@@ -259,11 +259,6 @@ impl Connection {
         }
         self.next_deadline = deadline;
         Ok(())
-    }
-
-    /// Returns `true` if [`receive`](Self::receive) may yield events without further input.
-    pub fn has_pending_events(&self) -> bool {
-        self.has_pending_events
     }
 
     /// Returns the next queued event that does not depend on further input from the peer.

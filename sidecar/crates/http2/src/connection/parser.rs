@@ -3,7 +3,7 @@
 
 use super::{Connection, output::MAX_UNSENT_BYTES, recv_headers::PartialHeaderBlock};
 use crate::{
-    error::{Error, PeerLimit, Reason},
+    error::{Error, PeerLimit, Reason, Result},
     event::Event,
     frame::{self, FRAME_HEADER_LEN, FrameHeader, MAX_PAYLOAD_LEN},
     head::DecodedHead,
@@ -61,11 +61,7 @@ impl Connection {
     /// first.
     ///
     /// Call this until it returns `None`, and call it again after writing output, even without new input.
-    pub fn receive<'a>(
-        &mut self,
-        input: &mut &'a [u8],
-        head: &mut DecodedHead,
-    ) -> Result<Option<Event<'a>>, Error> {
+    pub fn receive<'a>(&mut self, input: &mut &'a [u8], head: &mut DecodedHead) -> Result<Option<Event<'a>>> {
         if let Some(error) = self.error {
             return Err(error);
         }
@@ -75,20 +71,14 @@ impl Connection {
         self.next_event(input, head).map_err(|error| self.fail(error))
     }
 
-    fn next_event<'a>(
-        &mut self,
-        input: &mut &'a [u8],
-        head: &mut DecodedHead,
-    ) -> Result<Option<Event<'a>>, Error> {
+    fn next_event<'a>(&mut self, input: &mut &'a [u8], head: &mut DecodedHead) -> Result<Option<Event<'a>>> {
         loop {
             if self.has_pending_events
                 && let Some(event) = self.next_pending_event()
             {
                 return Ok(Some(event));
             }
-            if self.unsent_len() > MAX_UNSENT_BYTES {
-                return Err(PeerLimit::UnsentBytes.into());
-            }
+            (self.unsent_len() <= MAX_UNSENT_BYTES).ok_or(PeerLimit::UnsentBytes)?;
             // A client keeps reading while congested. If both sides stopped, they would deadlock.
             if input.is_empty() || self.is_server && self.is_congested() {
                 return Ok(None);
@@ -105,21 +95,15 @@ impl Connection {
         }
     }
 
-    fn recv_preface(&mut self, input: &mut &[u8]) -> Result<(), Error> {
+    fn recv_preface(&mut self, input: &mut &[u8]) -> Result<()> {
         let preface = self.parser.remaining_preface;
         let count = preface.len().min(input.len());
-        if input[..count] != preface[..count] {
-            return Err(Error::protocol("invalid HTTP/2 connection preface"));
-        }
+        (input[..count] == preface[..count]).ok_or(Error::protocol("invalid HTTP/2 connection preface"))?;
         (self.parser.remaining_preface, *input) = (&preface[count..], &input[count..]);
         Ok(())
     }
 
-    fn recv_frame(
-        &mut self,
-        input: &mut &[u8],
-        head: &mut DecodedHead,
-    ) -> Result<Option<Event<'static>>, Error> {
+    fn recv_frame(&mut self, input: &mut &[u8], head: &mut DecodedHead) -> Result<Option<Event<'static>>> {
         if self.parser.partial_frame.is_empty() {
             match peek_frame(input)? {
                 ParsedFrame::HeaderOnly(header) => {
@@ -150,7 +134,7 @@ impl Connection {
         partial: &mut Vec<u8>,
         input: &mut &[u8],
         head: &mut DecodedHead,
-    ) -> Result<Option<Event<'static>>, Error> {
+    ) -> Result<Option<Event<'static>>> {
         loop {
             let event = match peek_frame(partial)? {
                 ParsedFrame::Incomplete(needed) => {
@@ -171,7 +155,7 @@ impl Connection {
     }
 
     /// Starts streaming the payload of a DATA frame or a frame of unknown type.
-    fn begin_incremental_payload(&mut self, header: FrameHeader) -> Result<Option<Event<'static>>, Error> {
+    fn begin_incremental_payload(&mut self, header: FrameHeader) -> Result<Option<Event<'static>>> {
         self.check_frame_order(header)?;
         let mut payload =
             IncrementalPayload { remaining_bytes: header.length, ..IncrementalPayload::default() };
@@ -202,7 +186,7 @@ impl Connection {
         &mut self,
         mut payload: IncrementalPayload,
         input: &mut &'a [u8],
-    ) -> Result<Option<Event<'a>>, Error> {
+    ) -> Result<Option<Event<'a>>> {
         if payload.expects_pad_length {
             let Some((length, rest)) = input.split_first() else { return Ok(None) };
             (payload.padding, payload.remaining_bytes, *input) =
@@ -233,11 +217,7 @@ impl Connection {
 
     /// Checks data against `content-length` and emits it to the caller, unless the stream was reset or
     /// released.
-    fn deliver_data<'a>(
-        &mut self,
-        payload: IncrementalPayload,
-        data: &'a [u8],
-    ) -> Result<Option<Event<'a>>, Error> {
+    fn deliver_data<'a>(&mut self, payload: IncrementalPayload, data: &'a [u8]) -> Result<Option<Event<'a>>> {
         let Some(id) = payload.stream else { return Ok(None) };
         let Some(stream) = self.streams.get(id).filter(|stream| !stream.is_reset) else { return Ok(None) };
         let end = payload.remaining_bytes == 0 && payload.end_stream;
@@ -258,7 +238,7 @@ impl Connection {
         header: FrameHeader,
         payload: &[u8],
         head: &mut DecodedHead,
-    ) -> Result<Option<Event<'static>>, Error> {
+    ) -> Result<Option<Event<'static>>> {
         self.check_frame_order(header)?;
         match header.kind {
             frame::HEADERS => self.recv_headers(header, payload, head),
@@ -269,7 +249,7 @@ impl Connection {
     }
 
     /// Checks that the first frame is SETTINGS and that no other frame interrupts a header block.
-    fn check_frame_order(&self, header: FrameHeader) -> Result<(), Error> {
+    fn check_frame_order(&self, header: FrameHeader) -> Result<()> {
         if self.peer.awaiting_settings && (header.kind != frame::SETTINGS || header.has_flag(frame::ACK)) {
             return Err(Error::protocol("first frame is not SETTINGS"));
         }
@@ -278,13 +258,13 @@ impl Connection {
         (expected == continued_stream).ok_or(Error::protocol("missing or unexpected CONTINUATION frame"))
     }
 
-    pub(super) fn check_control_frame_rate_limit(&mut self) -> Result<(), Error> {
+    pub(super) fn check_control_frame_rate_limit(&mut self) -> Result<()> {
         self.control_frame_rate_limiter.try_consume(self.now).ok_or_else(|| PeerLimit::ControlFrames.into())
     }
 }
 
 /// Parses the frame at the start of `bytes` without consuming it.
-fn peek_frame(bytes: &[u8]) -> Result<ParsedFrame<'_>, Error> {
+fn peek_frame(bytes: &[u8]) -> Result<ParsedFrame<'_>> {
     let Some((header, rest)) = bytes.split_first_chunk::<FRAME_HEADER_LEN>() else {
         return Ok(ParsedFrame::Incomplete(FRAME_HEADER_LEN));
     };

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     budget::Micros,
-    error::{Error, PeerLimit, Reason},
+    error::{Error, PeerLimit, Reason, Result},
     event::Event,
     frame::{self, FrameHeader},
     streams::StreamId,
@@ -75,11 +75,9 @@ impl Connection {
     pub(super) fn recv_data_frame_header(
         &mut self,
         header: FrameHeader,
-    ) -> Result<Result<Option<StreamId>, Event<'static>>, Error> {
+    ) -> Result<Result<Option<StreamId>, Event<'static>>> {
         let FrameHeader { stream: wire_id, length, .. } = header;
-        if wire_id == 0 {
-            return Err(Error::protocol("DATA frame on stream 0"));
-        }
+        (wire_id != 0).ok_or(Error::protocol("DATA frame on stream 0"))?;
         // Frames are far below 4 GiB.
         let length = length as u32;
         if length > 0 {
@@ -122,10 +120,8 @@ impl Connection {
     }
 
     /// Discards data received on a closed stream.
-    fn recv_data_on_closed_stream(&mut self, wire_id: u32, length: u32) -> Result<Option<StreamId>, Error> {
-        if self.is_idle_stream(wire_id) {
-            return Err(Error::protocol("DATA on an idle stream"));
-        }
+    fn recv_data_on_closed_stream(&mut self, wire_id: u32, length: u32) -> Result<Option<StreamId>> {
+        (!self.is_idle_stream(wire_id)).ok_or(Error::protocol("DATA on an idle stream"))?;
         if let Some((_, window)) =
             self.recently_reset_streams.iter_mut().rfind(|(reset_id, _)| *reset_id == wire_id)
         {
@@ -155,7 +151,7 @@ impl Connection {
 
     /// Adds `count` to the bytes that the caller has received but not yet consumed. Fails if the peer ignores a
     /// lowered initial window.
-    pub(super) fn add_buffered_bytes(&mut self, count: usize) -> Result<(), Error> {
+    pub(super) fn add_buffered_bytes(&mut self, count: usize) -> Result<()> {
         self.recv_flow.buffered_bytes += count as u64;
         // The peer may have sent this much before it saw the change.
         let tolerance = 2 * u64::from(self.settings.connection_window);
@@ -254,7 +250,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn recv_window_return(&mut self, header: FrameHeader, payload: &[u8]) -> Result<(), Error> {
+    pub(super) fn recv_window_return(&mut self, header: FrameHeader, payload: &[u8]) -> Result<()> {
         self.check_control_frame_rate_limit()?;
         let count = frame::parse_u32_payload(payload)?;
         let Some(id) = self.streams.find(header.stream).filter(|_| header.stream != 0) else { return Ok(()) };

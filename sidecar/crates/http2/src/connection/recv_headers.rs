@@ -2,7 +2,7 @@
 
 use super::{CONTROL_FRAMES_ALLOWED_PER_HEADERS_OR_DATA, Connection};
 use crate::{
-    error::{Error, PeerLimit, Reason},
+    error::{Error, PeerLimit, Reason, Result},
     event::{Event, ResetCause},
     frame::{self, FrameHeader},
     head::{DecodedHead, MAX_HEADER_LIST_BYTES},
@@ -32,10 +32,8 @@ impl Connection {
         header: FrameHeader,
         payload: &[u8],
         head: &mut DecodedHead,
-    ) -> Result<Option<Event<'static>>, Error> {
-        if header.stream == 0 {
-            return Err(Error::protocol("HEADERS frame on stream 0"));
-        }
+    ) -> Result<Option<Event<'static>>> {
+        (header.stream != 0).ok_or(Error::protocol("HEADERS frame on stream 0"))?;
         let (fragment, dependency) = frame::parse_headers_payload(header, payload)?;
         let end_stream = header.has_flag(frame::END_STREAM);
         let depends_on_itself = dependency == Some(header.stream);
@@ -53,14 +51,12 @@ impl Connection {
         header: FrameHeader,
         payload: &[u8],
         head: &mut DecodedHead,
-    ) -> Result<Option<Event<'static>>, Error> {
+    ) -> Result<Option<Event<'static>>> {
         let Some(mut block) = self.parser.header_block.take() else { return Ok(None) };
         self.check_control_frame_rate_limit()?;
         let max_size =
             if self.is_server { MAX_REQUEST_HEADER_BLOCK_BYTES } else { MAX_RESPONSE_HEADER_BLOCK_BYTES };
-        if block.bytes.len() + payload.len() > max_size {
-            return Err(PeerLimit::HeaderSize.into());
-        }
+        (block.bytes.len() + payload.len() <= max_size).ok_or(PeerLimit::HeaderSize)?;
         block.bytes.extend_from_slice(payload);
         if header.has_flag(frame::END_HEADERS) {
             return self.recv_header_block(
@@ -84,7 +80,7 @@ impl Connection {
         depends_on_itself: bool,
         block: &[u8],
         head: &mut DecodedHead,
-    ) -> Result<Option<Event<'static>>, Error> {
+    ) -> Result<Option<Event<'static>>> {
         self.control_frame_rate_limiter.refill(CONTROL_FRAMES_ALLOWED_PER_HEADERS_OR_DATA);
         head.clear(block.len());
         self.decoder.decode(block, head).map_err(|error| match error {
@@ -109,10 +105,8 @@ impl Connection {
         end: bool,
         depends_on_itself: bool,
         head: &DecodedHead,
-    ) -> Result<Option<Event<'static>>, Error> {
-        if wire_id.is_multiple_of(2) {
-            return Err(Error::protocol("client opened a stream with an even ID"));
-        }
+    ) -> Result<Option<Event<'static>>> {
+        (!wire_id.is_multiple_of(2)).ok_or(Error::protocol("client opened a stream with an even ID"))?;
         self.last_peer_stream_id = wire_id;
         if wire_id > self.max_accepted_stream_id {
             // Ignore the stream. It is above the last stream ID in our GOAWAY, so the client will retry it on
@@ -145,7 +139,7 @@ impl Connection {
         end: bool,
         depends_on_itself: bool,
         head: &DecodedHead,
-    ) -> Result<Option<Event<'static>>, Error> {
+    ) -> Result<Option<Event<'static>>> {
         if self.streams.get(id).is_some_and(|stream| stream.reset_by_peer) {
             return self.recv_headers_on_closed_stream(id.wire_id());
         }
@@ -189,10 +183,8 @@ impl Connection {
 
     /// Handles a header block on a stream that is not open. The peer may have sent it before seeing our
     /// reset.
-    fn recv_headers_on_closed_stream(&mut self, wire_id: u32) -> Result<Option<Event<'static>>, Error> {
-        if self.is_idle_stream(wire_id) {
-            return Err(Error::protocol("HEADERS on an idle stream"));
-        }
+    fn recv_headers_on_closed_stream(&mut self, wire_id: u32) -> Result<Option<Event<'static>>> {
+        (!self.is_idle_stream(wire_id)).ok_or(Error::protocol("HEADERS on an idle stream"))?;
         if self.was_reset_locally(wire_id) {
             return Ok(None);
         }

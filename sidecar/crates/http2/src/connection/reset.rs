@@ -3,7 +3,7 @@
 use super::Connection;
 use crate::{
     budget::{Micros, SECOND},
-    error::{Error, PeerLimit, Reason},
+    error::{PeerLimit, Reason, Result},
     event::{Event, ResetCause},
     frame,
     streams::StreamId,
@@ -63,11 +63,7 @@ impl Connection {
     }
 
     /// Resets a stream without reporting it to the caller.
-    pub(super) fn reject_stream(
-        &mut self,
-        wire_id: u32,
-        reason: Reason,
-    ) -> Result<Option<Event<'static>>, Error> {
+    pub(super) fn reject_stream(&mut self, wire_id: u32, reason: Reason) -> Result<Option<Event<'static>>> {
         self.check_stream_reset_rate_limit()?;
         self.send_reset(wire_id, reason, i64::from(self.settings.initial_stream_window));
         Ok(None)
@@ -91,7 +87,7 @@ impl Connection {
     }
 
     /// Resets a stream because of a protocol violation by the peer.
-    pub(super) fn fail_stream(&mut self, id: StreamId, reason: Reason) -> Result<Event<'static>, Error> {
+    pub(super) fn fail_stream(&mut self, id: StreamId, reason: Reason) -> Result<Event<'static>> {
         self.check_stream_reset_rate_limit()?;
         let window = self.remaining_recv_window(id);
         self.mark_reset(id);
@@ -99,7 +95,7 @@ impl Connection {
         Ok(Event::Reset { stream: id, reason, cause: ResetCause::ProtocolViolation })
     }
 
-    pub(super) fn check_stream_reset_rate_limit(&mut self) -> Result<(), Error> {
+    pub(super) fn check_stream_reset_rate_limit(&mut self) -> Result<()> {
         self.stream_reset_rate_limiter.try_consume(self.now).ok_or_else(|| PeerLimit::Resets.into())
     }
 }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use super::{CONTROL_FRAMES_ALLOWED_PER_HEADERS_OR_DATA, Connection, INITIAL_WINDOW};
 use crate::{
     budget::{Micros, SECOND},
-    error::{Error, Reason},
+    error::{Error, Reason, Result},
     event::Event,
     frame::{self, FRAME_HEADER_LEN, MAX_PAYLOAD_LEN},
     streams::{SendState, StreamId},
@@ -245,7 +245,7 @@ impl Connection {
     }
 
     /// Applies the peer's SETTINGS_INITIAL_WINDOW_SIZE, which changes the window of every open stream.
-    pub(super) fn set_peer_initial_window(&mut self, window: u32) -> Result<(), Error> {
+    pub(super) fn set_peer_initial_window(&mut self, window: u32) -> Result<()> {
         let change = i64::from(window) - i64::from(self.peer.initial_window);
         self.peer.initial_window = window;
         if change == 0 {
@@ -279,7 +279,7 @@ impl Connection {
         &mut self,
         wire_id: u32,
         increment: u32,
-    ) -> Result<Option<Event<'static>>, Error> {
+    ) -> Result<Option<Event<'static>>> {
         match self.send_flow.window_updates_exempt_from_rate_limit.checked_sub(1) {
             Some(remaining) => self.send_flow.window_updates_exempt_from_rate_limit = remaining,
             None => self.check_control_frame_rate_limit()?,
@@ -287,9 +287,7 @@ impl Connection {
         if wire_id == 0 {
             self.send_flow.window += i64::from(increment);
             self.has_pending_events |= self.send_flow.has_queued_streams();
-            if increment == 0 {
-                return Err(Error::protocol("WINDOW_UPDATE with a zero increment"));
-            }
+            (increment != 0).ok_or(Error::protocol("WINDOW_UPDATE with a zero increment"))?;
             if self.send_flow.window > i64::from(frame::MAX_U31) {
                 return Err(Error::new(Reason::FLOW_CONTROL_ERROR, "a flow-control window exceeds 2^31-1"));
             }

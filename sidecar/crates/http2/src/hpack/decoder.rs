@@ -8,8 +8,9 @@ use crate::{
 };
 
 /// Decodes the header blocks of one connection, which must be passed in order.
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub(crate) struct Decoder {
+    #[ctor(expr(DynamicTable::new()))]
     table: DynamicTable,
 }
 
@@ -35,10 +36,6 @@ impl From<huffman::InvalidHuffmanCode> for DecodeError {
 }
 
 impl Decoder {
-    pub(crate) fn new() -> Self {
-        Self { table: DynamicTable::new() }
-    }
-
     /// Decodes a complete header block into `head`.
     pub(crate) fn decode(&mut self, mut block: &[u8], head: &mut DecodedHead) -> Result<(), DecodeError> {
         let mut may_resize_table = true;
@@ -51,9 +48,7 @@ impl Decoder {
                 0x40.. => self.decode_literal(&mut block, 6, true, false, head)?,
                 0x20.. => {
                     let size = decode_integer(&mut block, 5)?;
-                    if !(may_resize_table && self.table.resize(size)) {
-                        return Err(DecodeError::Malformed);
-                    }
+                    (may_resize_table && self.table.resize(size)).ok_or(DecodeError::Malformed)?;
                     continue;
                 }
                 0x10.. => self.decode_literal(&mut block, 4, false, true, head)?,
@@ -67,9 +62,7 @@ impl Decoder {
     fn decode_indexed(&self, index: usize, head: &mut DecodedHead) -> Result<(), DecodeError> {
         let start = head.buffer.len();
         let line = if index <= STATIC_TABLE_LEN as usize {
-            if index == 0 {
-                return Err(DecodeError::Malformed);
-            }
+            (index != 0).ok_or(DecodeError::Malformed)?;
             let entry = &STATIC_TABLE[index];
             head.buffer.extend_from_slice(entry.http1_line);
             let id = HeaderId::from_static_index(index);
@@ -145,9 +138,7 @@ fn decode_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, DecodeEr
         loop {
             let Some((byte, after)) = rest.split_first() else { return Err(DecodeError::Malformed) };
             // Reject integers with more than four continuation bytes. No valid length or index is that large.
-            if shift > 21 {
-                return Err(DecodeError::Malformed);
-            }
+            (shift <= 21).ok_or(DecodeError::Malformed)?;
             value += ((byte & 0x7f) as usize) << shift;
             (shift, rest) = (shift + 7, after);
             if byte & 0x80 == 0 {

@@ -55,6 +55,8 @@ enum ConnectionAction {
     Disconnected,
 }
 
+type Result<T, E = ConnectionAction> = std::result::Result<T, E>;
+
 struct ClientConnection {
     stream: Stream,
     /// `None` while no input is buffered.
@@ -234,7 +236,7 @@ impl ClientConnection {
         if keep_alive { ConnectionAction::KeepAlive } else { ConnectionAction::Close }
     }
 
-    async fn wait_for_sync(&mut self, api: &ApiServer, head: &RequestHead) -> Result<(), ConnectionAction> {
+    async fn wait_for_sync(&mut self, api: &ApiServer, head: &RequestHead) -> Result<()> {
         self.flush_output().await.map_err(|_| ConnectionAction::Disconnected)?;
         let synced = api.local_store.wait_for(|node| sync_gate::can_answer(node, head).then_some(()));
         timeout(MAX_SYNC_WAIT, synced).await.map_err(|_| {
@@ -353,11 +355,7 @@ impl ClientConnection {
 
     /// Reads the request body. On failure, queues any error response and returns what to do with the
     /// connection.
-    async fn read_body(
-        &mut self,
-        api: &ApiServer,
-        head: &RequestHead,
-    ) -> Result<RequestBody, ConnectionAction> {
+    async fn read_body(&mut self, api: &ApiServer, head: &RequestHead) -> Result<RequestBody> {
         let length = match head.framing {
             Framing::None | Framing::UntilClose => return Ok(RequestBody::Buffered(0)),
             Framing::Length(length) if length > MAX_VALUE_LEN as u64 => {
@@ -371,9 +369,7 @@ impl ClientConnection {
         }
         if let Some(length) = length.filter(|length| *length <= SMALL_BUFFER_SIZE) {
             while self.input().len() < length {
-                if !self.read_more(SMALL_BUFFER_SIZE).await {
-                    return Err(ConnectionAction::Disconnected);
-                }
+                self.read_more(SMALL_BUFFER_SIZE).await.ok_or(ConnectionAction::Disconnected)?;
             }
             return Ok(RequestBody::Buffered(length));
         }
@@ -386,7 +382,7 @@ impl ClientConnection {
     }
 
     /// Reads a body of known length directly into its final allocation.
-    async fn read_fixed_body(&mut self, api: &ApiServer, length: usize) -> Result<Vec<u8>, ConnectionAction> {
+    async fn read_fixed_body(&mut self, api: &ApiServer, length: usize) -> Result<Vec<u8>> {
         let _reservation = self.reserve_upload(api, length).await?;
         let mut body = Vec::with_capacity(length);
         let buffered = self.input().len().min(length);
@@ -401,17 +397,13 @@ impl ClientConnection {
         Ok(body)
     }
 
-    async fn reserve_upload<'a>(
-        &mut self,
-        api: &'a ApiServer,
-        length: usize,
-    ) -> Result<SemaphorePermit<'a>, ConnectionAction> {
+    async fn reserve_upload<'a>(&mut self, api: &'a ApiServer, length: usize) -> Result<SemaphorePermit<'a>> {
         let permit = api.upload_budget.reserve(length).await;
         permit.map_err(|error| self.reject(StatusCode::SERVICE_UNAVAILABLE, error))
     }
 
     /// Rejects a large upload while memory is short. Beside a full store, a few of them can reach the limit.
-    fn check_upload_memory(&mut self, length: usize) -> Result<(), ConnectionAction> {
+    fn check_upload_memory(&mut self, length: usize) -> Result<()> {
         if length > MAX_SMALL_UPLOAD_BYTES && memory::refresh_level() >= MemoryLevel::Full {
             memory::record_rejection();
             return Err(self.reject_overloaded());
@@ -419,11 +411,7 @@ impl ClientConnection {
         Ok(())
     }
 
-    async fn read_chunked_body(
-        &mut self,
-        api: &ApiServer,
-        head: &RequestHead,
-    ) -> Result<Vec<u8>, ConnectionAction> {
+    async fn read_chunked_body(&mut self, api: &ApiServer, head: &RequestHead) -> Result<Vec<u8>> {
         let mut chunks = ChunkParser::default();
         let mut body = Vec::new();
         let mut reservation = None;
@@ -461,7 +449,7 @@ impl ClientConnection {
         }
     }
 
-    fn check_body_read(&mut self, read: Result<io::Result<usize>, Elapsed>) -> Result<(), ConnectionAction> {
+    fn check_body_read(&mut self, read: Result<io::Result<usize>, Elapsed>) -> Result<()> {
         match read {
             Ok(Ok(1..)) => Ok(()),
             Ok(_) => Err(ConnectionAction::Disconnected),

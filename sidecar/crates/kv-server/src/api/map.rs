@@ -149,9 +149,7 @@ pub(super) fn handle_put(
     let KeyParams { keys, replicas, timeout, ttl, database } = KeyParams::parse_for_put(target)?;
     // If the request has several keys, use the first, as the k8s-gossipcar API that `/map` emulates does.
     let key = parse_key(database, keys.first().ok_or_else(|| ApiError::invalid(MISSING_KEY_MESSAGE))?)?;
-    if Generation::from_head(value).is_some() {
-        return Err(WriteError::ReservedValue.into());
-    }
+    Generation::from_head(value).is_none().ok_or(WriteError::ReservedValue)?;
     let mut node = api.local_store.node();
     if is_conditional(head) && node.may_have_peers() {
         let write = ConditionalWrite::new(head, vec![key.into_owned()], value, ttl);
@@ -228,9 +226,7 @@ pub(super) fn handle_delete(
     reply: &mut ResponseWriter<'_>,
 ) -> HandlerResult {
     let KeyParams { keys, replicas, timeout, ttl, .. } = KeyParams::parse(target)?;
-    if ttl.is_some() {
-        return Err(ApiError::invalid("DELETE does not support ttl; remove it"));
-    }
+    ttl.is_none().ok_or_else(|| ApiError::invalid("DELETE does not support ttl; remove it"))?;
     if keys.is_empty() {
         return Err(ApiError::invalid(MISSING_KEY_MESSAGE));
     }

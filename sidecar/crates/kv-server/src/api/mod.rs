@@ -26,6 +26,7 @@ mod words;
 
 use std::{
     cell::{Cell, RefCell},
+    mem::DropGuard,
     rc::Rc,
     sync::{
         Arc,
@@ -93,12 +94,6 @@ enum HandlerOutcome {
 }
 
 type HandlerResult = Result<HandlerOutcome, ApiError>;
-
-/// Keeps a connection's waker registered for drain notifications until dropped.
-struct DrainRegistration {
-    api: Rc<ApiServer>,
-    slab_key: usize,
-}
 
 /// Serves connections from `incoming` until the queue closes or the listener is dropped.
 pub(super) async fn run(
@@ -228,10 +223,10 @@ impl ApiServer {
         }
     }
 
-    /// Registers `waker` to be woken when draining starts.
-    fn register_drain_waker(self: &Rc<Self>, waker: &Waker) -> DrainRegistration {
+    /// Registers `waker` to be woken when draining starts, until the returned guard is dropped.
+    fn register_drain_waker(self: &Rc<Self>, waker: &Waker) -> impl Drop + use<> {
         let key = self.connection_wakers.borrow_mut().insert(waker.clone());
-        DrainRegistration { api: Rc::clone(self), slab_key: key }
+        DropGuard::new(Rc::clone(self), move |api| drop(api.connection_wakers.borrow_mut().remove(key)))
     }
 
     /// Takes a request head from the pool. Return it with [`Self::release_request_head`].
@@ -244,11 +239,5 @@ impl ApiServer {
         if heads.len() < MAX_POOLED_REQUEST_HEADS {
             heads.push(head);
         }
-    }
-}
-
-impl Drop for DrainRegistration {
-    fn drop(&mut self) {
-        self.api.connection_wakers.borrow_mut().remove(self.slab_key);
     }
 }

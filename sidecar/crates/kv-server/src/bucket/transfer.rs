@@ -120,8 +120,8 @@ impl<O: Objects> Transfer<'_, O> {
             local.node().merge_snapshot_block(local.now(), &block, &mut merge).map_err(unusable)?;
             local.on_node_changed();
             yield_now().await;
-            if reader.input_mut().is_empty() {
-                *reader.input_mut() = next_part().await?;
+            if reader.input.is_empty() {
+                reader.input = next_part().await?;
             }
         }
         Ok(merge)

@@ -34,8 +34,10 @@ const RETRY_DELAYS: [Duration; 6] = [
 ];
 
 /// The applications to notify. Files with the same reload settings share one entry.
+#[derive(derive_ctor::ctor)]
 pub(super) struct ApplicationRegistry {
     http: HttpContext,
+    #[ctor(default)]
     by_reload_config: WeakMap<Reload, Application>,
 }
 
@@ -68,10 +70,6 @@ struct ReloadNotifier {
 }
 
 impl ApplicationRegistry {
-    pub(super) fn new(http: HttpContext) -> Self {
-        Self { http, by_reload_config: WeakMap::default() }
-    }
-
     /// Returns the application to notify about `file`, or `None` if the file has no reload settings.
     pub(super) fn for_file(&self, file: &ManagedFile) -> Option<Arc<Application>> {
         let reload = file.config.settings.reload.as_ref()?;

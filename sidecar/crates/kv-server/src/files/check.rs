@@ -55,9 +55,7 @@ pub(super) fn validate_content(
     max_size: u64,
     format: Option<FileFormat>,
 ) -> Result<(), CheckError> {
-    if content.len() as u64 > max_size {
-        return Err(CheckError::TooLarge(max_size));
-    }
+    (content.len() as u64 <= max_size).ok_or(CheckError::TooLarge(max_size))?;
     match format {
         None => Ok(()),
         Some(format) => check_syntax(&decode_text(content, format)?, format),
@@ -72,9 +70,7 @@ fn decode_text(content: &[u8], format: FileFormat) -> Result<Cow<'_, str>, Check
         [0xfe, 0xff, ..] | [0, 1..=255, ..] => UTF_16BE,
         _ => return decode_utf8(content, format).map(Cow::Borrowed),
     };
-    if format != FileFormat::Yaml {
-        return Err(CheckError::Utf16(format.as_str()));
-    }
+    (format == FileFormat::Yaml).ok_or_else(|| CheckError::Utf16(format.name()))?;
     let (text, _, is_malformed) = utf16.decode(content);
     if is_malformed {
         let bom_len = Encoding::for_bom(content).map_or(0, |(_, len)| len);
@@ -93,7 +89,7 @@ fn decode_utf8(content: &[u8], format: FileFormat) -> Result<&str, CheckError> {
 }
 
 fn check_syntax(text: &str, format: FileFormat) -> Result<(), CheckError> {
-    let syntax_error = |(cause, line)| CheckError::Syntax { format: format.as_str(), cause, line };
+    let syntax_error = |(cause, line)| CheckError::Syntax { format: format.name(), cause, line };
     match format {
         FileFormat::Json => check_json(text),
         FileFormat::Yaml => check_yaml(text),

@@ -5,7 +5,7 @@ use std::{
     io::{self, PipeWriter},
     os::unix::process::CommandExt,
     path::Path,
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
@@ -22,48 +22,11 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The placeholder for the path of the new content.
 const PATH_PLACEHOLDER: &str = "{}";
 
-/// The reason why the check command did not accept the content.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", Problem::from(self))]
-pub(super) enum CommandError {
-    Spawn(String, io::Error),
-    Rejected(String, ExitStatus),
-    TimedOut(String),
-    Canceled,
-}
-
-impl From<&CommandError> for Problem {
-    fn from(error: &CommandError) -> Self {
-        match error {
-            CommandError::Spawn(program, error) => {
-                Self::new(format!("failed to run check command {program:?} ({error})"), "check its name")
-            }
-            CommandError::Rejected(program, status) => Self::new(
-                format!("check command {program:?} failed ({status})"),
-                "see its output in the sidecar's log",
-            ),
-            CommandError::TimedOut(program) => Self::new(
-                format!(
-                    "check command {program:?} timed out after {} s and was killed",
-                    COMMAND_TIMEOUT.as_secs()
-                ),
-                "use a faster command",
-            ),
-            CommandError::Canceled => {
-                Self::new("check command was canceled because the file is no longer managed", "")
-            }
-        }
-    }
-}
-
 /// Runs the command to completion. Its output goes to stderr, alongside the log.
-pub(super) fn run(
-    command: &[String],
-    content_path: &Path,
-    stop: &CancellationToken,
-) -> Result<(), CommandError> {
+pub(super) fn run(command: &[String], content_path: &Path, stop: &CancellationToken) -> Result<(), Problem> {
     let Some((program, arguments)) = command.split_first() else { return Ok(()) };
-    let spawn_error = |error| CommandError::Spawn(program.clone(), error);
+    let spawn_error =
+        |error| Problem::new(format!("failed to run check command {program:?} ({error})"), "check its name");
     let output = forward_to_stderr().map_err(spawn_error)?;
     let mut child = Command::new(program)
         .args(arguments.iter().map(|argument| substitute_path(argument, content_path)))
@@ -78,10 +41,19 @@ pub(super) fn run(
     let error = loop {
         match child.try_wait() {
             Ok(Some(status)) if status.success() => return Ok(()),
-            Ok(Some(status)) => return Err(CommandError::Rejected(program.clone(), status)),
-            Ok(None) if stop.is_cancelled() => break CommandError::Canceled,
+            Ok(Some(status)) => {
+                let message = format!("check command {program:?} failed ({status})");
+                return Err(Problem::new(message, "see its output in the sidecar's log"));
+            }
+            Ok(None) if stop.is_cancelled() => {
+                break Problem::new("check command was canceled because the file is no longer managed", "");
+            }
             Ok(None) if started_at.elapsed() < COMMAND_TIMEOUT => thread::sleep(EXIT_POLL_INTERVAL),
-            Ok(None) => break CommandError::TimedOut(program.clone()),
+            Ok(None) => {
+                let limit = COMMAND_TIMEOUT.as_secs();
+                let message = format!("check command {program:?} timed out after {limit} s and was killed");
+                break Problem::new(message, "use a faster command");
+            }
             Err(error) => break spawn_error(error),
         }
     };

@@ -16,21 +16,27 @@ use super::{
     target::TargetDirectory,
 };
 
+#[derive(derive_ctor::ctor)]
 pub(super) struct FileSupervisor {
     context: Arc<SyncContext>,
     state_dir: Arc<StateDir>,
     tasks: TaskTracker,
     /// Target directory and path of each file that may exist on disk, or `None` before the first
     /// configuration.
+    #[ctor(default)]
     owned_files: Option<Vec<(String, FilePath)>>,
     /// Files from a previous run that so far match neither the configuration nor a key in the store. They are
     /// kept, because the store may have lost their keys in a restart.
+    #[ctor(default)]
     unmatched_previous_run_files: HashSet<(String, FilePath)>,
     /// Whether the state directory has a complete list of the files that this sidecar wrote.
+    #[ctor(default)]
     has_saved_file_list: bool,
+    #[ctor(default)]
     directories: Vec<ManagedDirectory>,
     /// Publishes the files inside all managed directories.
     directory_files_tx: watch::Sender<Arc<[Arc<ManagedFile>]>>,
+    #[ctor(default)]
     sync_tasks: Vec<SyncTask>,
 }
 
@@ -41,25 +47,6 @@ struct SyncTask {
 }
 
 impl FileSupervisor {
-    pub(super) fn new(
-        context: Arc<SyncContext>,
-        state: Arc<StateDir>,
-        tasks: TaskTracker,
-        directory_files_tx: watch::Sender<Arc<[Arc<ManagedFile>]>>,
-    ) -> Self {
-        Self {
-            context,
-            state_dir: state,
-            tasks,
-            owned_files: None,
-            unmatched_previous_run_files: HashSet::new(),
-            has_saved_file_list: false,
-            directories: Vec::new(),
-            directory_files_tx,
-            sync_tasks: Vec::new(),
-        }
-    }
-
     /// Runs until `stop` is canceled. The files are left on disk.
     pub(super) async fn run(
         mut self,

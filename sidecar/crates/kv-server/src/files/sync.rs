@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     application::{Application, ApplicationRegistry},
     check::{CheckError, validate_content},
-    command::{self, CommandError},
+    command,
     lost_keys::TemplateKeys,
     readers::Readers,
     reload::HttpContext,
@@ -57,7 +57,7 @@ pub(super) struct SyncContext {
 #[error("{}", Problem::from(self))]
 enum InstallError {
     Check(#[from] CheckError),
-    Command(#[from] CommandError),
+    Command(Problem),
     CommandsDisabled,
     CheckPanicked,
     Disk(#[from] io::Error),
@@ -68,7 +68,7 @@ impl From<&InstallError> for Problem {
         let rejected = |problem: Self| problem.with_context("new content rejected");
         match error {
             InstallError::Check(error) => rejected(Self::from(error)),
-            InstallError::Command(error) => rejected(Self::from(error)),
+            InstallError::Command(problem) => rejected(problem.clone()),
             InstallError::CommandsDisabled => {
                 Self::new("check commands only run outside of Kubernetes", "remove the command field")
             }
@@ -157,41 +157,39 @@ pub(super) async fn sync_file(
     let mut backoff = RestoreBackoff::default();
     loop {
         let content = tokio::select! {
-            () = syncer.stop.cancelled() => return,
-            Some(update) = contents.next() => match update {
-                SourceUpdate::Content(content, readers) => {
-                    syncer.readers = readers;
-                    if syncer.last_valid_content.as_ref().is_some_and(|last_valid| *last_valid != content) {
-                        backoff.delay = RETRY_DELAY;
+                    () = syncer.stop.cancelled() => return,
+                    Some(update) = contents.next() => match update {
+                        SourceUpdate::Content(content, readers) => {
+                            syncer.readers = readers;
+                            if syncer.last_valid_content.as_ref().is_some_and(|last_valid| *last_valid != content) {
+                                backoff.delay = RETRY_DELAY;
+                            }
+                            content
+                        }
+                        SourceUpdate::Missing(reason) | SourceUpdate::Unavailable(reason) => {
+                            retry_content = None;
+                            syncer.report_missing_source(reason);
+                            continue;
+                        }
+                    },
+                    () = sleep_until(retry_at), if retry_content.is_some() => retry_content.take().unwrap_or_default(),
+                    () = monitor.tick() => {
+                        let paths = vec![entry.target.full_path(entry.path())];
+                        if monitor.needs_poll(paths).await && syncer.detect_external_change().await {
+                            let delay = backoff.schedule_restore();
+                            syncer.report_external_change(delay);
+                        }
+                        continue;
                     }
-                    content
-                }
-                SourceUpdate::Missing(reason) | SourceUpdate::Unavailable(reason) => {
-                    retry_content = None;
-                    syncer.report_missing_source(reason);
-                    continue;
-                }
-            },
-            () = sleep_until(retry_at), if retry_content.is_some() => retry_content.take().unwrap_or_default(),
-            () = monitor.tick() => {
-                let paths = vec![entry.target.full_path(entry.path())];
-                if monitor.needs_poll(paths).await && syncer.detect_external_change().await {
-                    let delay = backoff.schedule_restore();
-                    syncer.report_external_change(delay);
-                }
-                continue;
-            }
-            () = sleep_until(backoff.next_restore.unwrap_or(retry_at)), if backoff.next_restore.is_some() => {
-                backoff.last_restore = backoff.next_restore.take();
-                // Watch the source afresh, because the cached content that is about to be restored may be
-                // outdated.
-                contents = entry.watch_source(&syncer.context.template_keys);
-                match syncer.last_valid_content.clone() {
-                    Some(last_valid) => last_valid,
-                    None => continue,
-                }
-            }
-        };
+                    () = sleep_until(backoff.next_restore.unwrap_or(retry_at)), if backoff.next_restore.is_some() => {
+                        backoff.last_restore = backoff.next_restore.take();
+                        // Watch the source afresh, because the cached content that is about to be restored may be
+                        // outdated.
+                        contents = entry.watch_source(&syncer.context.template_keys);
+                        let Some(last_valid) = syncer.last_valid_content.clone() else { continue };
+        last_valid
+                    }
+                };
         (retry_content, retry_at) = (syncer.apply_content(content).await, Instant::now() + RETRY_DELAY);
     }
 }
@@ -345,7 +343,7 @@ fn validate_and_install(
     let run_check = match (item.command.is_empty(), allow_commands) {
         (true, _) => None,
         (false, true) => {
-            Some(|path: &Path| -> Result<(), InstallError> { Ok(command::run(&item.command, path, stop)?) })
+            Some(|path: &Path| command::run(&item.command, path, stop).map_err(InstallError::Command))
         }
         (false, false) => return Err(InstallError::CommandsDisabled),
     };

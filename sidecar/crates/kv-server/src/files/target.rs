@@ -119,7 +119,7 @@ impl TargetDirectory {
         let write = |file: &mut File| file.write_all(content);
         if let Some(validate) = validate {
             let draft = parent.create_validation_dir(name, access, write)?;
-            validate(&self.0.join(path.as_str()).with_file_name(draft.name()).join(name))?;
+            validate(&self.0.join(path.as_str()).with_file_name(&draft.name).join(name))?;
         }
         Ok(parent.stage(OsStr::new(name), access, write)?.commit()?)
     }

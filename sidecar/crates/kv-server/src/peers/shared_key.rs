@@ -7,7 +7,7 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ED25519,
 };
 use ring::{
-    hkdf::{HKDF_SHA256, KeyType, Salt},
+    hkdf::{HKDF_SHA256, Salt},
     rand::{self, SystemRandom},
 };
 use rustls::{
@@ -94,7 +94,7 @@ impl SharedKey {
 
     fn derive(&self, info: &[&[u8]]) -> Result<[u8; 32], Problem> {
         let mut derived = [0; 32];
-        let filled = self.0.expand(info, DerivedKeyLen).and_then(|expanded| expanded.fill(&mut derived));
+        let filled = self.0.expand(info, HKDF_SHA256).and_then(|expanded| expanded.fill(&mut derived));
         let failed = |_| Problem::new("failed to derive a secret from the shared key", REPORT_BUG_REMEDY);
         filled.map(|()| derived).map_err(failed)
     }
@@ -106,12 +106,4 @@ fn certificate_params(name: &str) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.distinguished_name.push(DnType::CommonName, name);
     Ok(params)
-}
-
-struct DerivedKeyLen;
-
-impl KeyType for DerivedKeyLen {
-    fn len(&self) -> usize {
-        32
-    }
 }

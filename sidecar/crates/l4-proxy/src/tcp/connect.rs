@@ -238,9 +238,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
                 should_retry = waiting => should_retry,
                 () = client.wait_for_disconnect() => false,
             };
-            if !should_retry {
-                return Err(FailureCause::NoBackend);
-            }
+            should_retry.ok_or(FailureCause::NoBackend)?;
         }
     }
 
@@ -254,9 +252,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         if !has_waiters && let Some(picked) = pick_unless_full() {
             return Ok(picked);
         }
-        let Some(slot) = queue.try_enqueue(self.settings.max_queued) else {
-            return Err(FailureCause::QueueFull);
-        };
+        let slot = queue.try_enqueue(self.settings.max_queued).ok_or(FailureCause::QueueFull)?;
         let deadline = Instant::now() + self.settings.queue_timeout;
         let mut should_pick = !has_waiters;
         loop {

@@ -4,39 +4,37 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use sidecar_core::{balance::CallLog, telemetry::histogram::Histogram};
 
-crds::named_enum! {
-    /// Why a connection did not close cleanly.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(super) enum FailureCause {
-        /// The TLS handshake failed, or the client's opening messages were invalid or incomplete.
-        Handshake,
-        /// No route matches the client's server name.
-        NoRoute,
-        /// A CancelRequest matched no connection or could not be delivered.
-        Cancel,
-        /// No healthy backend is available.
-        NoBackend,
-        /// Every connection attempt failed.
-        Connect,
-        /// All backends are at capacity and the queue is full.
-        QueueFull,
-        /// All backends stayed at capacity until the queue timeout.
-        QueueTimeout,
-        /// I/O error on the downstream connection.
-        ClientBroke,
-        /// I/O error on the upstream connection.
-        BackendBroke,
-        /// The idle timeout expired.
-        Idle,
-        /// The backend failed its health checks and `onBackendDown` is `Close`.
-        BackendDown,
-        /// Closed to shift load to a backend with too few connections.
-        Rebalanced,
-        /// The listener's TLS settings no longer allow the client.
-        Revoked,
-        /// There was no memory to wait for a slow reader.
-        Overloaded,
-    }
+/// Why a connection did not close cleanly.
+#[crds::apply(crds::named_enum!)]
+pub(super) enum FailureCause {
+    /// The TLS handshake failed, or the client's opening messages were invalid or incomplete.
+    Handshake,
+    /// No route matches the client's server name.
+    NoRoute,
+    /// A CancelRequest matched no connection or could not be delivered.
+    Cancel,
+    /// No healthy backend is available.
+    NoBackend,
+    /// Every connection attempt failed.
+    Connect,
+    /// All backends are at capacity and the queue is full.
+    QueueFull,
+    /// All backends stayed at capacity until the queue timeout.
+    QueueTimeout,
+    /// I/O error on the downstream connection.
+    ClientBroke,
+    /// I/O error on the upstream connection.
+    BackendBroke,
+    /// The idle timeout expired.
+    Idle,
+    /// The backend failed its health checks and `onBackendDown` is `Close`.
+    BackendDown,
+    /// Closed to shift load to a backend with too few connections.
+    Rebalanced,
+    /// The listener's TLS settings no longer allow the client.
+    Revoked,
+    /// There was no memory to wait for a slow reader.
+    Overloaded,
 }
 
 /// Per-backend counters.

@@ -61,5 +61,5 @@ crds::metrics! {
         "When a server runs out of connections, or to spot uneven load";
 }
 
-pub(super) static BACKEND_HEALTH_METRICS: HealthMetrics =
+pub(super) static HEALTH: HealthMetrics =
     health_metrics!("sidecar_tcp_backend", BACKEND_LABELS, "connections", "connections to it failed");

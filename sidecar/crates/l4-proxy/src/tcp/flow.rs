@@ -42,13 +42,15 @@ const SMALL_READS_TO_END_BULK_TRANSFER: u8 = 4;
 const BYTES_BEFORE_SPLICE_RETRY: u64 = 4 * 1024 * 1024;
 
 /// Forwards bytes in one direction of a connection.
-#[derive(Default)]
+#[derive(Default, getset::CopyGetters)]
 pub(super) struct Flow {
     pending: PendingData,
     state: FlowState,
     /// Bytes read from the source.
+    #[getset(get_copy = "pub(super)")]
     bytes_read: u64,
     /// Bytes written to the sink.
+    #[getset(get_copy = "pub(super)")]
     bytes_written: u64,
     /// Bytes read in the current bulk transfer. The count restarts after several consecutive small reads.
     bulk_transfer_bytes: u64,
@@ -179,16 +181,6 @@ impl Flow {
 
     pub(super) fn sent(&self) -> Sent {
         Sent { bytes: self.bytes_read, has_closed: self.has_ended(), declines_reply: self.declines_reply }
-    }
-
-    /// Returns the number of bytes read from the source.
-    pub(super) fn bytes_read(&self) -> u64 {
-        self.bytes_read
-    }
-
-    /// Returns the number of bytes written to the sink.
-    pub(super) fn bytes_written(&self) -> u64 {
-        self.bytes_written
     }
 
     /// Forwards as much data as possible. Completes once the source has reached EOF and the sink is shut

@@ -107,7 +107,7 @@ impl TcpListener {
         metrics: &Metrics,
     ) -> Self {
         let workers = workers.worker_handles();
-        let is_refusing = socket.refusal_switch();
+        let is_refusing = socket.is_refusing.clone();
         let refusal_task = Mutex::new(parts.spawn_refusal_task(config, &is_refusing));
         let rules = BalancerConfig::for_tcp(config, parts.health_check_tls);
         let balancer = Balancer::start(

@@ -8,13 +8,13 @@ use std::{
 use crds::metrics::MetricGroup;
 use prometheus_client::encoding::DescriptorEncoder;
 use sidecar_core::{
+    backend_counter,
     balance::{BackendPicker, CallLog},
     telemetry::{
         backends::{self, BackendMetric, counter_value},
-        collector::{
-            ListenerCollector, ListenerSeries, encode_by_cause, encode_by_listener, encode_outcomes,
-        },
-        series::{MetricValue, encode_durations},
+        collector::{ListenerCollector, ListenerSeries, encode_by_label, encode_by_listener, encode_sites},
+        histogram::Histogram,
+        series::{encode_histograms, sum},
     },
 };
 use tokio::sync::watch;
@@ -25,7 +25,7 @@ use super::{
     queue::WaitQueue,
     routes::SniRoutes,
 };
-use crate::labels::{encode_sites, labeled_backends};
+use crate::labels::{labeled_backends, with_sites};
 
 /// The metrics of one TCP listener. Scrapes include them until this value is dropped.
 pub struct ListenerMetrics {
@@ -71,24 +71,16 @@ pub fn has_live_backend(metrics: &Metrics) -> bool {
 pub(crate) fn metric_group() -> MetricGroup {
     let mut metrics = descriptors::LISTENER_METRICS.to_vec();
     metrics.extend(BACKEND_METRICS.iter().map(|backend| backend.metric));
-    metrics.extend(descriptors::BACKEND_HEALTH_METRICS.all_metrics());
+    metrics.extend(descriptors::HEALTH.all_metrics());
     MetricGroup { title: "TCP listeners and their backends", metrics }
 }
 
 static BACKEND_METRICS: [BackendMetric<BackendCounters>; 5] = [
-    BackendMetric::new(&descriptors::BACKEND_CONNECTIONS_OPENED, |backend| {
-        counter_value(&backend.metrics.connections_opened)
-    }),
-    BackendMetric::new(&descriptors::CONNECT_FAILURES, |backend| {
-        counter_value(&backend.metrics.connect_failures)
-    }),
-    BackendMetric::new(&descriptors::SENT_BYTES, |backend| counter_value(&backend.metrics.sent_bytes)),
-    BackendMetric::new(&descriptors::RECEIVED_BYTES, |backend| {
-        counter_value(&backend.metrics.received_bytes)
-    }),
-    BackendMetric::new(&descriptors::BACKEND_CONNECTIONS, |backend| {
-        Some(MetricValue::Count(backend.in_flight() as u64))
-    }),
+    backend_counter!(BACKEND_CONNECTIONS_OPENED, connections_opened),
+    backend_counter!(CONNECT_FAILURES, connect_failures),
+    backend_counter!(SENT_BYTES, sent_bytes),
+    backend_counter!(RECEIVED_BYTES, received_bytes),
+    BackendMetric::for_in_flight(&descriptors::BACKEND_CONNECTIONS),
 ];
 
 impl ListenerSeries for ListenerMetrics {
@@ -103,26 +95,19 @@ impl ListenerSeries for ListenerMetrics {
         encode_by_listener(encoder, &descriptors::QUEUED_CLIENTS, listeners, |listener| {
             listener.queued_clients() as u64
         })?;
-        encode_outcomes(encoder, &descriptors::OUTCOMES, listeners, |listener| {
-            CallLog::sum_all(listener.workers.iter().map(|worker| &worker.calls))
+        encode_by_label(encoder, &descriptors::OUTCOMES, listeners, |listener| {
+            let counts = CallLog::sum_all(listener.workers.iter().map(|worker| &worker.calls));
+            counts.by_outcome().map(|(outcome, count)| (outcome.label(), count))
         })?;
-        encode_by_cause(
-            encoder,
-            &descriptors::FAILED_CONNECTIONS,
-            listeners,
-            &FailureCause::ALL,
-            |listener, cause| {
-                let counts = listener
-                    .workers
-                    .iter()
-                    .map(|worker| worker.failures[cause as usize].load(Ordering::Relaxed));
-                (cause.name(), counts.sum())
-            },
-        )?;
+        encode_by_label(encoder, &descriptors::FAILED_CONNECTIONS, listeners, |listener| {
+            let counts = |cause| listener.workers.iter().map(move |worker| &worker.failures[cause as usize]);
+            FailureCause::ALL.map(|cause| (cause.name(), sum(counts(cause))))
+        })?;
         let durations = listeners.iter().map(|listener| {
-            (&*listener.name, listener.workers.iter().map(|worker| &worker.connection_durations))
+            let histograms = listener.workers.iter().map(|worker| &worker.connection_durations);
+            ([("listener", listener.name())], Histogram::sum_all(histograms))
         });
-        encode_durations(encoder, &descriptors::CONNECTION_DURATION, durations)?;
+        encode_histograms(encoder, &descriptors::CONNECTION_DURATION, durations)?;
         let mut site_pickers = Vec::new();
         let mut route_pickers = Vec::new();
         for listener in listeners {
@@ -130,9 +115,14 @@ impl ListenerSeries for ListenerMetrics {
             site_pickers.extend(pickers.next());
             route_pickers.extend(pickers);
         }
-        encode_sites(encoder, &descriptors::SERVING_SITE, &descriptors::FAILOVERS, &site_pickers)?;
+        encode_sites(
+            encoder,
+            &descriptors::SERVING_SITE,
+            &descriptors::FAILOVERS,
+            with_sites(&site_pickers),
+        )?;
         let mut labeled = labeled_backends(&site_pickers, "site");
         labeled.extend(labeled_backends(&route_pickers, "route"));
-        backends::encode(encoder, &BACKEND_METRICS, &descriptors::BACKEND_HEALTH_METRICS, &labeled)
+        backends::encode(encoder, &BACKEND_METRICS, &descriptors::HEALTH, &labeled)
     }
 }

@@ -18,12 +18,14 @@ const TASK_ABORTED_CAUSE: &str = "CutOff";
 
 pub(super) struct AccessLogRecorder<'a> {
     worker: &'a TcpWorker,
-    context: Option<Box<RefCell<AccessLogFields>>>,
+    context: Option<Box<(Arc<ConnectionLogger>, RefCell<AccessLogFields>)>>,
 }
 
 /// The access log fields collected so far.
+#[derive(educe::Educe)]
+#[educe(Default)]
 struct AccessLogFields {
-    access_log: Arc<ConnectionLogger>,
+    #[educe(Default = Instant::now())]
     started_at: Instant,
     client: Option<SocketAddr>,
     server_name: Option<Box<str>>,
@@ -41,24 +43,14 @@ struct AccessLogFields {
 
 impl<'a> AccessLogRecorder<'a> {
     pub(super) fn new(worker: &'a TcpWorker, access_log: Option<&Arc<ConnectionLogger>>) -> Self {
-        let new = |access_log| AccessLogFields {
-            access_log: Arc::clone(access_log),
-            started_at: Instant::now(),
-            client: None,
-            server_name: None,
-            client_id: None,
-            connected_at: None,
-            backend: None,
-            attempts: 0,
-            transferred_bytes: (0, 0),
-            end: None,
-            outcome: None,
-        };
-        Self { worker, context: access_log.map(|access_log| Box::new(RefCell::new(new(access_log)))) }
+        Self {
+            worker,
+            context: access_log.map(|access_log| Box::new((Arc::clone(access_log), RefCell::default()))),
+        }
     }
 
     fn update(&self, update: impl FnOnce(&mut AccessLogFields)) {
-        if let Some(context) = &self.context {
+        if let Some((_, context)) = self.context.as_deref() {
             update(&mut context.borrow_mut());
         }
     }
@@ -103,16 +95,17 @@ impl<'a> AccessLogRecorder<'a> {
 
 impl Drop for AccessLogRecorder<'_> {
     fn drop(&mut self) {
-        let Some(context) = self.context.take().map(|context| context.into_inner()) else { return };
+        let Some((access_log, context)) = self.context.as_deref_mut() else { return };
+        let context = context.get_mut();
         let cause = match context.end {
             Some(cause) => cause.map(FailureCause::name),
             None => Some(TASK_ABORTED_CAUSE),
         };
-        if !context.access_log.should_log(cause.is_some(), |bound| self.worker.random_below(bound)) {
+        if !access_log.should_log(cause.is_some(), |bound| self.worker.random_below(bound)) {
             return;
         }
         self.worker.log(
-            &context.access_log,
+            access_log,
             &LogRecord {
                 kind: "Connection",
                 listener: &self.worker.listener_name,

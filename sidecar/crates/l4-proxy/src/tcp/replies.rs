@@ -39,31 +39,26 @@ pub(super) enum Aborter {
     Server,
 }
 
+#[derive(derive_ctor::ctor)]
 pub(super) struct ReplyWatch {
+    #[ctor(default)]
     client: Sent,
+    #[ctor(default)]
     server: Sent,
     /// When the client began to wait or, if it is not waiting, when the server last sent something.
     since: Instant,
+    #[ctor(expr(true))]
     is_waiting: bool,
+    #[ctor(default)]
     has_server_closed_first: bool,
+    #[ctor(default)]
     has_failed: bool,
     /// Runs after a client has closed whose last bytes may not have needed a reply.
+    #[ctor(default)]
     close_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl ReplyWatch {
-    pub(super) fn new(now: Instant) -> Self {
-        Self {
-            client: Sent::default(),
-            server: Sent::default(),
-            since: now,
-            is_waiting: true,
-            has_server_closed_first: false,
-            has_failed: false,
-            close_timer: None,
-        }
-    }
-
     /// Takes what the client and the server have sent, and returns an outcome to count.
     pub(super) fn poll(
         &mut self,

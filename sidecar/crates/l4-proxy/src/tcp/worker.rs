@@ -3,6 +3,7 @@
 
 use std::{
     cell::RefCell,
+    mem::DropGuard,
     pin::pin,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
@@ -90,12 +91,6 @@ pub(super) struct ConnectionRegistration<'a> {
     pub(super) connection: Rc<OpenConnection>,
 }
 
-/// Counts a connection as open, and records its duration when dropped.
-pub(super) struct ConnectionGuard {
-    counters: Arc<WorkerCounters>,
-    started_at: Instant,
-}
-
 impl TcpWorker {
     /// Spawns `serve` for each accepted connection. Returns when the accept queue has closed and all
     /// connections have finished, or when the listener is dropped.
@@ -116,7 +111,7 @@ impl TcpWorker {
             queue: input.queue,
             cancel_keys: input.cancel_keys,
             loop_detection_hop: Arc::clone(&input.incoming.hops),
-            picker: RefCell::new(Arc::new(BackendPicker::empty())),
+            picker: RefCell::default(),
             rng: RefCell::new(fastrand::Rng::new()),
             log_buffer: RefCell::default(),
             settings: input.settings,
@@ -215,7 +210,7 @@ impl TcpWorker {
             cancel_keys: Arc::clone(&self.cancel_keys),
             loop_detection_hop: Arc::clone(&self.loop_detection_hop),
             authenticated_clients: Rc::clone(&self.authenticated_clients),
-            picker: RefCell::new(Arc::new(BackendPicker::empty())),
+            picker: RefCell::default(),
             rng: RefCell::new(fastrand::Rng::new()),
             log_buffer: RefCell::default(),
             settings: Arc::clone(&self.settings),
@@ -282,9 +277,14 @@ impl TcpWorker {
         tracing::debug!(%listener, cause, reason, "no backend available for client");
     }
 
-    pub(super) fn track_connection(&self) -> ConnectionGuard {
+    /// Counts a connection as open until the returned guard is dropped, and then records its duration.
+    pub(super) fn track_connection(&self) -> impl Drop + use<> {
         self.counters.connections.fetch_add(1, Ordering::Relaxed);
-        ConnectionGuard { counters: Arc::clone(&self.counters), started_at: Instant::now() }
+        let started_at = Instant::now();
+        DropGuard::new(Arc::clone(&self.counters), move |counters| {
+            counters.connections.fetch_sub(1, Ordering::Relaxed);
+            counters.connection_durations.observe(started_at.elapsed());
+        })
     }
 
     fn handle_rebalance_command(&self, command: RebalanceCommand) {
@@ -344,12 +344,5 @@ impl TcpWorker {
 impl Drop for ConnectionRegistration<'_> {
     fn drop(&mut self) {
         self.worker.open_connections.borrow_mut().try_remove(self.connection_key);
-    }
-}
-
-impl Drop for ConnectionGuard {
-    fn drop(&mut self) {
-        self.counters.connections.fetch_sub(1, Ordering::Relaxed);
-        self.counters.connection_durations.observe(self.started_at.elapsed());
     }
 }

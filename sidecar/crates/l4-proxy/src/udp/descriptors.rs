@@ -67,5 +67,5 @@ crds::metrics! {
         "When a backend is down: each increment means at least one lost datagram";
 }
 
-pub(super) static BACKEND_HEALTH_METRICS: HealthMetrics =
+pub(super) static HEALTH: HealthMetrics =
     health_metrics!("sidecar_udp_backend", BACKEND_LABELS, "sessions", "it refused datagrams");

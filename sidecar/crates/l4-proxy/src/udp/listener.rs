@@ -43,8 +43,11 @@ const FORCE_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running UDP listener. Dropping it closes the sockets and all sessions immediately; use
 /// [`UdpListener::drain`] to let them finish.
+#[derive(getset::Getters)]
 pub struct UdpListener {
     name: Arc<str>,
+    /// The bound address, with the actual port if port 0 was configured.
+    #[getset(get = "pub")]
     address: Address,
     sockets: Arc<ListeningSockets>,
     phase: watch::Sender<ListenerPhase>,
@@ -114,7 +117,7 @@ impl UdpListener {
                 access_log: Arc::clone(&access_log),
                 counters: Arc::clone(&listener_metrics.workers[worker_index]),
                 session_limit: Arc::clone(&limit),
-                fd_budget: workers.fd_quota(),
+                fd_budget: workers.fd_quota.clone(),
                 phase: phase.subscribe(),
                 sessions_closed_tx: sender.clone(),
             };
@@ -133,11 +136,6 @@ impl UdpListener {
             access_log,
             workers_done: done,
         })
-    }
-
-    /// Returns the bound address, with the actual port if port 0 was configured.
-    pub fn address(&self) -> &Address {
-        &self.address
     }
 
     /// Updates the backends, balancing, settings and access log. The name, address and port cannot change.

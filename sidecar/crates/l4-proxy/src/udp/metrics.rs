@@ -15,52 +15,49 @@ use crds::{
 };
 use prometheus_client::encoding::DescriptorEncoder;
 use sidecar_core::{
+    backend_counter,
     balance::{BackendPicker, CallLog, Cause},
     telemetry::{
         backends::{self, BackendMetric, counter_value},
-        collector::{
-            ListenerCollector, ListenerSeries, encode_by_cause, encode_by_listener, encode_outcomes,
-        },
-        series::MetricValue,
+        collector::{ListenerCollector, ListenerSeries, encode_by_label, encode_by_listener, encode_sites},
+        series::sum,
     },
 };
 use tokio::sync::watch;
 
 use super::{descriptors, send::SendStats, session_limit::SessionLimit};
-use crate::labels::{encode_sites, labeled_backends};
+use crate::labels::{labeled_backends, with_sites};
 
-crds::named_enum! {
-    /// Why a datagram was dropped.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(super) enum DropCause {
-        /// No healthy backend is available.
-        NoBackend,
-        /// The session limit is reached and no session can be evicted.
-        SessionLimitReached = "NoRoom",
-        /// The process or the kernel could not allocate a socket for the session.
-        NoSocket,
-        /// The listener is draining and the client has no session.
-        Draining,
-        /// The backend or the client is unreachable.
-        Unreachable,
-        /// The send buffer is full, because the network cannot keep up.
-        SendBufferFull = "SendBuffer",
-        /// The receive buffer of a session's socket was full.
-        ReceiveBufferFull = "ReceiveBuffer",
-        /// The datagram exceeds the maximum size for the outgoing path.
-        TooLong,
-        /// The datagram was truncated on receipt.
-        Truncated,
-        /// The datagram arrived on a session's socket from a sender other than the backend.
-        UnexpectedSender = "Stranger",
-    }
+/// Why a datagram was dropped.
+#[crds::apply(crds::named_enum!)]
+pub(super) enum DropCause {
+    /// No healthy backend is available.
+    NoBackend,
+    /// The session limit is reached and no session can be evicted.
+    SessionLimitReached = "NoRoom",
+    /// The process or the kernel could not allocate a socket for the session.
+    NoSocket,
+    /// The listener is draining and the client has no session.
+    Draining,
+    /// The backend or the client is unreachable.
+    Unreachable,
+    /// The send buffer is full, because the network cannot keep up.
+    SendBufferFull = "SendBuffer",
+    /// The receive buffer of a session's socket was full.
+    ReceiveBufferFull = "ReceiveBuffer",
+    /// The datagram exceeds the maximum size for the outgoing path.
+    TooLong,
+    /// The datagram was truncated on receipt.
+    Truncated,
+    /// The datagram arrived on a session's socket from a sender other than the backend.
+    UnexpectedSender = "Stranger",
 }
 
 /// Per-backend counters.
 #[derive(Debug, Default)]
 pub(super) struct BackendCounters {
-    sessions_opened: AtomicU64,
-    unreachable_errors: AtomicU64,
+    pub(super) sessions_opened: AtomicU64,
+    pub(super) unreachable_errors: AtomicU64,
     sent_datagrams: AtomicU64,
     sent_bytes: AtomicU64,
     received_datagrams: AtomicU64,
@@ -68,14 +65,6 @@ pub(super) struct BackendCounters {
 }
 
 impl BackendCounters {
-    pub(super) fn record_session_opened(&self) {
-        self.sessions_opened.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn record_unreachable_error(&self) {
-        self.unreachable_errors.fetch_add(1, Ordering::Relaxed);
-    }
-
     pub(super) fn record_sent(&self, sent: &SendStats) {
         if sent.datagrams > 0 {
             self.sent_datagrams.fetch_add(sent.datagrams, Ordering::Relaxed);
@@ -93,15 +82,11 @@ impl BackendCounters {
 #[derive(Debug, Default)]
 pub(super) struct WorkerCounters {
     pub(super) calls: CallLog,
-    evicted_sessions: AtomicU64,
+    pub(super) evicted_sessions: AtomicU64,
     dropped_by_cause: [AtomicU64; DropCause::ALL.len()],
 }
 
 impl WorkerCounters {
-    pub(super) fn record_eviction(&self) {
-        self.evicted_sessions.fetch_add(1, Ordering::Relaxed);
-    }
-
     pub(super) fn record_dropped(&self, cause: DropCause, datagrams: u64) {
         if datagrams > 0 {
             self.dropped_by_cause[cause as usize].fetch_add(datagrams, Ordering::Relaxed);
@@ -155,30 +140,18 @@ pub fn has_live_backend(metrics: &Metrics) -> bool {
 pub(crate) fn metric_group() -> MetricGroup {
     let mut metrics = descriptors::LISTENER_METRICS.to_vec();
     metrics.extend(BACKEND_METRICS.iter().map(|backend| backend.metric));
-    metrics.extend(descriptors::BACKEND_HEALTH_METRICS.all_metrics());
+    metrics.extend(descriptors::HEALTH.all_metrics());
     MetricGroup { title: "UDP listeners and their backends", metrics }
 }
 
 static BACKEND_METRICS: [BackendMetric<BackendCounters>; 7] = [
-    BackendMetric::new(&descriptors::BACKEND_SESSIONS_OPENED, |backend| {
-        counter_value(&backend.metrics.sessions_opened)
-    }),
-    BackendMetric::new(&descriptors::BACKEND_SESSIONS, |backend| {
-        Some(MetricValue::Count(backend.in_flight() as u64))
-    }),
-    BackendMetric::new(&descriptors::SENT_DATAGRAMS, |backend| {
-        counter_value(&backend.metrics.sent_datagrams)
-    }),
-    BackendMetric::new(&descriptors::SENT_BYTES, |backend| counter_value(&backend.metrics.sent_bytes)),
-    BackendMetric::new(&descriptors::RECEIVED_DATAGRAMS, |backend| {
-        counter_value(&backend.metrics.received_datagrams)
-    }),
-    BackendMetric::new(&descriptors::RECEIVED_BYTES, |backend| {
-        counter_value(&backend.metrics.received_bytes)
-    }),
-    BackendMetric::new(&descriptors::BACKEND_UNREACHABLE_ERRORS, |backend| {
-        counter_value(&backend.metrics.unreachable_errors)
-    }),
+    backend_counter!(BACKEND_SESSIONS_OPENED, sessions_opened),
+    BackendMetric::for_in_flight(&descriptors::BACKEND_SESSIONS),
+    backend_counter!(SENT_DATAGRAMS, sent_datagrams),
+    backend_counter!(SENT_BYTES, sent_bytes),
+    backend_counter!(RECEIVED_DATAGRAMS, received_datagrams),
+    backend_counter!(RECEIVED_BYTES, received_bytes),
+    backend_counter!(BACKEND_UNREACHABLE_ERRORS, unreachable_errors),
 ];
 
 impl ListenerSeries for ListenerMetrics {
@@ -191,32 +164,20 @@ impl ListenerSeries for ListenerMetrics {
             listener.session_limit.session_count() as u64
         })?;
         encode_by_listener(encoder, &descriptors::EVICTED_SESSIONS, listeners, |listener| {
-            listener.workers.iter().map(|worker| worker.evicted_sessions.load(Ordering::Relaxed)).sum()
+            sum(listener.workers.iter().map(|worker| &worker.evicted_sessions))
         })?;
-        encode_outcomes(encoder, &descriptors::OUTCOMES, listeners, |listener| {
-            CallLog::sum_all(listener.workers.iter().map(|worker| &worker.calls))
+        encode_by_label(encoder, &descriptors::OUTCOMES, listeners, |listener| {
+            let counts = CallLog::sum_all(listener.workers.iter().map(|worker| &worker.calls));
+            counts.by_outcome().map(|(outcome, count)| (outcome.label(), count))
         })?;
-        encode_by_cause(
-            encoder,
-            &descriptors::DROPPED_DATAGRAMS,
-            listeners,
-            &DropCause::ALL,
-            |listener, cause| {
-                let counts = listener
-                    .workers
-                    .iter()
-                    .map(|worker| worker.dropped_by_cause[cause as usize].load(Ordering::Relaxed));
-                (cause.name(), counts.sum())
-            },
-        )?;
+        encode_by_label(encoder, &descriptors::DROPPED_DATAGRAMS, listeners, |listener| {
+            let counts =
+                |cause| listener.workers.iter().map(move |worker| &worker.dropped_by_cause[cause as usize]);
+            DropCause::ALL.map(|cause| (cause.name(), sum(counts(cause))))
+        })?;
         let pickers: Vec<_> =
             listeners.iter().map(|listener| (&*listener.name, listener.picker.borrow().clone())).collect();
-        encode_sites(encoder, &descriptors::SERVING_SITE, &descriptors::FAILOVERS, &pickers)?;
-        backends::encode(
-            encoder,
-            &BACKEND_METRICS,
-            &descriptors::BACKEND_HEALTH_METRICS,
-            &labeled_backends(&pickers, "site"),
-        )
+        encode_sites(encoder, &descriptors::SERVING_SITE, &descriptors::FAILOVERS, with_sites(&pickers))?;
+        backends::encode(encoder, &BACKEND_METRICS, &descriptors::HEALTH, &labeled_backends(&pickers, "site"))
     }
 }

@@ -1,12 +1,9 @@
 //! Inspects the open UDP sockets listed in `/proc/net/udp` and `/proc/net/udp6`.
 
-use std::{
-    fs, io,
-    net::{IpAddr, SocketAddr},
-};
+use std::{fs, io, net::SocketAddr};
 
 use crds::units::Address;
-use sidecar_net::HandoverGuard;
+use sidecar_net::{HandoverGuard, parse_proc_net_address};
 
 /// The state code of a connected UDP socket in `/proc/net/udp`, which reuses the TCP code.
 const PROC_NET_STATE_CONNECTED: &str = "01";
@@ -42,28 +39,12 @@ fn listening_address(line: &str) -> Option<Address> {
     let local = fields.next()?;
     let _peer = fields.next()?;
     let state = fields.next()?;
-    let (ip, port) = local.split_once(':')?;
-    let port = u16::from_str_radix(port, 16).ok()?;
-    (state != PROC_NET_STATE_CONNECTED).then_some(Address::from((parse_ip(ip)?, port)))
-}
-
-/// Parses an IP address written as 32-bit hex words in native byte order.
-fn parse_ip(digits: &str) -> Option<IpAddr> {
-    let word = |index: usize| {
-        let word = u32::from_str_radix(digits.get(index * 8..index * 8 + 8)?, 16).ok()?;
-        Some(word.to_ne_bytes())
-    };
-    if digits.len() == 8 {
-        return word(0).map(IpAddr::from);
-    }
-    let words = [word(0)?, word(1)?, word(2)?, word(3)?];
-    let octets: [u8; 16] = words.concat().try_into().ok()?;
-    Some(IpAddr::from(octets).to_canonical())
+    (state != PROC_NET_STATE_CONNECTED).then_some(parse_proc_net_address(local)?.into())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::UdpSocket;
+    use std::net::{IpAddr, UdpSocket};
 
     use super::*;
 

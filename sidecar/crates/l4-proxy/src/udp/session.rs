@@ -8,6 +8,7 @@ use std::{
     os::fd::AsFd,
     rc::Rc,
     sync::Arc,
+    sync::atomic::Ordering::Relaxed,
     time::Duration,
 };
 
@@ -111,7 +112,7 @@ impl Upstream {
         stats: SessionStats,
         registered_source: Option<SourceRegistrationGuard>,
     ) -> Rc<Self> {
-        in_flight.backend().metrics.record_session_opened();
+        in_flight.backend().metrics.sessions_opened.fetch_add(1, Relaxed);
         let gso_supported = options::supports_gso(&socket);
         Rc::new(Self {
             buffer: RefCell::new(SessionBuffer::new()),
@@ -226,6 +227,6 @@ impl Upstream {
 
 /// Records that `backend` could not be reached.
 pub(super) fn record_unreachable(backend: &Backend<BackendCounters>) {
-    backend.metrics.record_unreachable_error();
+    backend.metrics.unreachable_errors.fetch_add(1, Relaxed);
     backend.record_rejected_datagram();
 }

@@ -28,10 +28,12 @@ pub(super) struct SessionLimit {
 }
 
 /// The state that a worker publishes to the other workers.
-#[derive(Debug)]
+#[derive(Debug, educe::Educe)]
+#[educe(Default)]
 struct WorkerState {
     /// When the worker's least recently used session was last used, in microseconds since the `SessionLimit`
     /// was created.
+    #[educe(Default = AtomicU64::new(NO_SESSIONS_SENTINEL))]
     lru_session_last_used: AtomicU64,
     /// When the worker last handled a datagram.
     last_active: AtomicU64,
@@ -57,14 +59,9 @@ pub(super) enum SessionAdmission {
 
 impl SessionLimit {
     pub(super) fn new(workers: usize) -> Arc<Self> {
-        let worker = || WorkerState {
-            lru_session_last_used: AtomicU64::new(NO_SESSIONS_SENTINEL),
-            last_active: AtomicU64::new(0),
-            eviction_notify: Notify::new(),
-        };
         Arc::new(Self {
             session_count: AtomicUsize::new(0),
-            workers: (0..workers).map(|_| worker()).collect(),
+            workers: (0..workers).map(|_| WorkerState::default()).collect(),
             draining_workers: AtomicUsize::new(0),
             created_at: Instant::now(),
         })

@@ -10,6 +10,7 @@ use std::{
 
 use crds::units::Address;
 use parking_lot::Mutex;
+use sidecar_base::weak_map::WeakList;
 use sidecar_net::{HandoverGuard, memory::BUDGET, options};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
@@ -22,7 +23,7 @@ const MAX_BUFFER_SIZE: usize = 8 << 20;
 const LISTEN_BUFFER_DIVISOR: usize = 16;
 
 /// The sockets of all open listeners, oldest first.
-static OPEN_LISTENERS: Mutex<Vec<Weak<ListeningSockets>>> = Mutex::new(Vec::new());
+static OPEN_LISTENERS: WeakList<ListeningSockets> = WeakList::new();
 
 /// Binds `count` sockets to one address. The kernel delivers all datagrams from a given client to the same
 /// socket.
@@ -117,9 +118,7 @@ impl ListeningSockets {
             sockets,
             listeners_releasing_address: Mutex::default(),
         });
-        let mut all = OPEN_LISTENERS.lock();
-        all.retain(|other| other.strong_count() > 0);
-        all.push(Arc::downgrade(&this));
+        OPEN_LISTENERS.push(&this);
         Ok(this)
     }
 
@@ -128,8 +127,7 @@ impl ListeningSockets {
     /// their own sockets to it.
     pub(super) fn begin_address_handover(&self) -> SuccessorListeners {
         let overlaps = |other: &Arc<Self>| other.address.conflicts_with(&self.address);
-        let listening: Vec<Arc<Self>> =
-            OPEN_LISTENERS.lock().iter().filter_map(Weak::upgrade).filter(overlaps).collect();
+        let listening: Vec<Arc<Self>> = OPEN_LISTENERS.live_values().into_iter().filter(overlaps).collect();
         listening.iter().for_each(|other| other.set_address_reuse(true));
         let newer = listening.iter().skip_while(|other| !std::ptr::eq(&***other, self)).skip(1);
         SuccessorListeners(newer.map(Arc::downgrade).collect())

@@ -20,6 +20,7 @@ use sidecar_l4_proxy::relay;
 use sidecar_net::{
     AcceptedConnection, AsyncTcpStream, ConnectionPermit, Socket, is_local_address,
     mesh::{CallAddresses, InboundTunnel, TunnelReply},
+    to_canonical_address,
 };
 use tokio_util::task::TaskTracker;
 
@@ -34,7 +35,7 @@ enum Opened {
 
 pub(super) async fn serve(state: Arc<MeshState>, accepted: AcceptedConnection) {
     let Ok((Socket::Tcp(socket), permit)) = accepted.register() else { return };
-    let Ok(peer) = socket.peer_addr().map(canonical) else { return };
+    let Ok(peer) = socket.peer_addr().map(to_canonical_address) else { return };
     // Boxed, so that a long connection does not keep the memory of its handshake.
     let opened = Box::pin(open(&state, socket, peer, permit)).await;
     match opened {
@@ -107,9 +108,9 @@ async fn open(
     source: SocketAddr,
     permit: ConnectionPermit,
 ) -> io::Result<Option<Opened>> {
-    let local = canonical(socket.local_addr()?);
+    let local = to_canonical_address(socket.local_addr()?);
     let destination = match state.options.capture {
-        MeshCapture::Transparent => socket.original_destination().map_or(local, canonical),
+        MeshCapture::Transparent => socket.original_destination().map_or(local, to_canonical_address),
         _ => local,
     };
     let ip = destination.ip();
@@ -131,8 +132,4 @@ async fn open(
 
 fn is_routable(ip: IpAddr) -> bool {
     !ip.is_loopback() && !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
-}
-
-fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
 }

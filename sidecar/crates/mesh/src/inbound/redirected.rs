@@ -55,7 +55,7 @@ pub(super) async fn open(
     match (delivery, opening) {
         (Delivery::Written(listener), _) => {
             if !is_http {
-                client.caller().record_connection(Outcome::Success);
+                client.caller.record_connection(Outcome::Success);
             }
             drop(
                 listener
@@ -68,7 +68,7 @@ pub(super) async fn open(
         // Even if the port is declared as HTTP, because such callers know nothing of the mesh.
         _ if is_http => permit.may_pass_through = true,
         _ if permit.check_overload() => {
-            client.caller().record_connection(Outcome::Refused);
+            client.caller.record_connection(Outcome::Refused);
             Stream::from(Socket::Plaintext(client)).reset_on_drop();
             return Ok(None);
         }
@@ -80,7 +80,7 @@ pub(super) async fn open(
         None => application::connect(&addresses).await,
     };
     if !is_http || server.is_err() {
-        client.caller().record_connection(connect_outcome(&server));
+        client.caller.record_connection(connect_outcome(&server));
     }
     let client = Socket::Plaintext(client);
     match server {

@@ -37,6 +37,8 @@ use tokio::{
 
 use self::{request::ProbeRequest, response::ProbeResponse};
 
+type Result<T, E = BoxError> = std::result::Result<T, E>;
+
 /// Timeout of a lifecycle hook. The kubelet gives up earlier if the pod's grace period ends.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Maximum concurrent runs of one probe. The kubelet needs one.
@@ -76,9 +78,9 @@ impl AppProbes {
         })
     }
 
-    fn parse(text: &str) -> Result<Self, BoxError> {
+    fn parse(text: &str) -> Result<Self> {
         let ip: IpAddr = sidecar_net::pod_ip().ok_or("POD_IP is not set")?;
-        let convert = |probe: RewrittenProbe| -> Result<AppProbe, BoxError> {
+        let convert = |probe: RewrittenProbe| -> Result<AppProbe> {
             Ok(AppProbe {
                 path: probe.path,
                 token: probe.token,
@@ -131,7 +133,7 @@ impl AppProbe {
         }
     }
 
-    async fn run(&self, headers: &HeaderMap, as_caller: Option<IpAddr>) -> Result<StatusCode, BoxError> {
+    async fn run(&self, headers: &HeaderMap, as_caller: Option<IpAddr>) -> Result<StatusCode> {
         let sent_token = headers.get(PROBE_TOKEN_HEADER).and_then(|value| value.to_str().ok());
         let runs = if sent_token == self.token.as_deref() { &self.runs } else { &self.public_runs };
         let _permit = runs.try_acquire().map_err(|_| "too many concurrent requests for this probe")?;
@@ -152,7 +154,7 @@ impl AppProbe {
         Ok(StatusCode::OK)
     }
 
-    async fn get(&self, request: ProbeRequest, as_caller: Option<IpAddr>) -> Result<StatusCode, BoxError> {
+    async fn get(&self, request: ProbeRequest, as_caller: Option<IpAddr>) -> Result<StatusCode> {
         let started_at = Instant::now();
         let response = match self.follow_redirects(request.clone(), as_caller).await {
             Err(error) if self.is_hook() && tls::is_plaintext_response(&*error) => {
@@ -176,7 +178,7 @@ impl AppProbe {
         &self,
         mut request: ProbeRequest,
         as_caller: Option<IpAddr>,
-    ) -> Result<ProbeResponse, BoxError> {
+    ) -> Result<ProbeResponse> {
         for _ in 0..MAX_REQUESTS {
             let response = self.send(&request, as_caller).await?;
             match response.redirect_location().map_or(Ok(None), |location| request.redirect(location))? {
@@ -187,11 +189,7 @@ impl AppProbe {
         Err("too many redirects".into())
     }
 
-    async fn send(
-        &self,
-        request: &ProbeRequest,
-        as_caller: Option<IpAddr>,
-    ) -> Result<ProbeResponse, BoxError> {
+    async fn send(&self, request: &ProbeRequest, as_caller: Option<IpAddr>) -> Result<ProbeResponse> {
         let address = Address::from(request.address);
         let target = ConnectTarget { as_caller, ..ConnectTarget::new(&address, None) };
         let stream = match sidecar_net::connect(target, &[], &[], self.limit()).await? {
@@ -218,7 +216,7 @@ impl AppProbe {
 }
 
 /// Returns TLS settings that accept any certificate, as the kubelet's do.
-fn unverified_peer(address: &Address) -> Result<TlsPeer, BoxError> {
+fn unverified_peer(address: &Address) -> Result<TlsPeer> {
     let mut tls = BackendTls::default();
     tls.settings.insecure_skip_verify = true;
     Ok(TlsPeer::new(Arc::new(TlsClient::load(&tls)?), address, None))

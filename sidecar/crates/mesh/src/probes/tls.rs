@@ -18,7 +18,7 @@ pub(super) async fn handshake(socket: Socket, ip: IpAddr, alpn: &[&[u8]]) -> io:
         .with_custom_certificate_verifier(Arc::new(AnyServer))
         .with_no_client_auth();
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
-    Ok(TlsConnector::from(Arc::new(config)).connect(ip.into(), socket).await?.into())
+    TlsConnector::from(Arc::new(config)).connect(ip.into(), socket).await.map(Stream::from_tls)
 }
 
 /// Returns `true` if a handshake failed because the server's response was not TLS.

@@ -38,6 +38,8 @@ pub enum LookupError {
     Config(String),
 }
 
+type Result<T, E = LookupError> = std::result::Result<T, E>;
+
 impl std::error::Error for LookupError {}
 
 impl std::fmt::Display for LookupError {
@@ -75,20 +77,13 @@ impl LookupError {
 pub trait DnsResolver: Send + Sync {
     /// Resolves `host` to its addresses. `previous` is the last answer: if the query for one address family
     /// fails, its previous addresses are kept.
-    fn lookup<'a>(
-        &'a self,
-        host: &'a str,
-        previous: &'a [IpAddr],
-    ) -> BoxFuture<'a, Result<DnsAnswer, LookupError>>;
+    fn lookup<'a>(&'a self, host: &'a str, previous: &'a [IpAddr]) -> BoxFuture<'a, Result<DnsAnswer>>;
 
     /// Returns the SRV records of a name, with their TTL.
-    fn lookup_srv<'a>(
-        &'a self,
-        host: &'a str,
-    ) -> BoxFuture<'a, Result<(Vec<SrvRecord>, Duration), LookupError>>;
+    fn lookup_srv<'a>(&'a self, host: &'a str) -> BoxFuture<'a, Result<(Vec<SrvRecord>, Duration)>>;
 
     /// Returns the reverse DNS name of an address, or the first one if it has several.
-    fn reverse_lookup(&self, address: IpAddr) -> BoxFuture<'_, Result<String, LookupError>>;
+    fn reverse_lookup(&self, address: IpAddr) -> BoxFuture<'_, Result<String>>;
 
     /// Completes when the resolver's configuration changes, so that lookups may give different answers.
     fn changed(&self) -> BoxFuture<'_, ()> {

@@ -17,7 +17,7 @@ use hickory_resolver::{
 };
 use tokio::time::{self, sleep_until, timeout};
 
-use super::{DnsAnswer, LookupError, SrvRecord};
+use super::{DnsAnswer, LookupError, Result, SrvRecord};
 
 /// Timeout for one query to one server.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ pub(super) struct StubResolver {
 
 impl StubResolver {
     /// Creates a resolver from the contents of a `resolv.conf`. Its servers are queried on `port`.
-    pub(super) fn parse(text: &[u8], port: u16) -> Result<Self, LookupError> {
+    pub(super) fn parse(text: &[u8], port: u16) -> Result<Self> {
         let config_error = |error: &dyn ToString| LookupError::Config(error.to_string());
         let (config, options) = parse_resolv_conf(text)
             .or_else(|_| parse_resolv_conf([text, DEFAULT_NAMESERVER].concat()))
@@ -66,11 +66,11 @@ impl StubResolver {
         Ok(Self { servers, search_domains, ndots: options.ndots, attempts: options.attempts.max(1) })
     }
 
-    pub(super) async fn lookup_ip(&self, host: &str, previous: &[IpAddr]) -> Result<DnsAnswer, LookupError> {
+    pub(super) async fn lookup_ip(&self, host: &str, previous: &[IpAddr]) -> Result<DnsAnswer> {
         resolve_first_with_records(self.candidate_names(host)?, |name| self.query_ip(name, previous)).await
     }
 
-    async fn query_ip(&self, name: Name, previous: &[IpAddr]) -> Result<DnsAnswer, LookupError> {
+    async fn query_ip(&self, name: Name, previous: &[IpAddr]) -> Result<DnsAnswer> {
         let (v4, v6) = tokio::join!(self.query(&name, RecordType::A), self.query(&name, RecordType::AAAA));
         let mut addresses = Vec::new();
         let mut ttl = HOSTS_FILE_TTL;
@@ -100,11 +100,11 @@ impl StubResolver {
         Ok(DnsAnswer { addresses, ttl })
     }
 
-    pub(super) async fn lookup_srv(&self, host: &str) -> Result<(Vec<SrvRecord>, Duration), LookupError> {
+    pub(super) async fn lookup_srv(&self, host: &str) -> Result<(Vec<SrvRecord>, Duration)> {
         resolve_first_with_records(self.candidate_names(host)?, |name| self.query_srv(name)).await
     }
 
-    async fn query_srv(&self, name: Name) -> Result<(Vec<SrvRecord>, Duration), LookupError> {
+    async fn query_srv(&self, name: Name) -> Result<(Vec<SrvRecord>, Duration)> {
         let response = self.query(&name, RecordType::SRV).await.map_err(|error| to_lookup_error(&error))?;
         let services = response.answers().iter().filter_map(|record| match &record.data {
             RData::SRV(srv) => Some(SrvRecord {
@@ -118,7 +118,7 @@ impl StubResolver {
         Ok((services.collect(), remaining_ttl(&response)))
     }
 
-    pub(super) async fn lookup_ptr(&self, address: IpAddr) -> Result<String, LookupError> {
+    pub(super) async fn lookup_ptr(&self, address: IpAddr) -> Result<String> {
         let name = address.into_name().map_err(|error| LookupError::Server(error.to_string()))?;
         let response = self.query(&name, RecordType::PTR).await.map_err(|error| to_lookup_error(&error))?;
         let names = response.answers().iter().filter_map(|record| match &record.data {
@@ -144,7 +144,7 @@ impl StubResolver {
     }
 
     /// Returns the fully qualified names to try for `host`, in order.
-    fn candidate_names(&self, host: &str) -> Result<Vec<Name>, LookupError> {
+    fn candidate_names(&self, host: &str) -> Result<Vec<Name>> {
         let mut name = Name::from_ascii(host).map_err(|_| LookupError::NoSuchName)?;
         if name.is_fqdn() {
             return Ok(vec![name]);
@@ -189,10 +189,10 @@ fn remaining_ttl(response: &Found) -> Duration {
 
 /// Returns the result for the first of `names` that has records. If a lookup is slow, the next one starts
 /// concurrently, but earlier names still take precedence.
-async fn resolve_first_with_records<T, F: Future<Output = Result<T, LookupError>>>(
+async fn resolve_first_with_records<T, F: Future<Output = Result<T>>>(
     names: Vec<Name>,
     lookup: impl Fn(Name) -> F,
-) -> Result<T, LookupError> {
+) -> Result<T> {
     let mut names = names.into_iter();
     let mut in_flight = FuturesOrdered::new();
     let mut failure = None;

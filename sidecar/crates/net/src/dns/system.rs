@@ -19,7 +19,7 @@ use sidecar_base::watched_file::read_limited;
 use tokio::time::sleep;
 
 use super::{
-    DnsAnswer, DnsResolver, LookupError, SrvRecord,
+    DnsAnswer, DnsResolver, LookupError, Result, SrvRecord,
     hosts::HostsFile,
     resolver::{HOSTS_FILE_TTL, StubResolver},
 };
@@ -73,7 +73,7 @@ impl SystemDns {
         host.parse().map_or_else(|_| listed().unwrap_or_default(), |address| vec![address])
     }
 
-    fn current_snapshot(&self) -> Result<Arc<DnsSnapshot>, LookupError> {
+    fn current_snapshot(&self) -> Result<Arc<DnsSnapshot>> {
         let fingerprints = self.fingerprints();
         let mut current = self.current.lock();
         if let Some(cached) = current.as_ref().filter(|current| current.fingerprints == fingerprints) {
@@ -96,7 +96,7 @@ impl SystemDns {
         })
     }
 
-    async fn resolve(&self, host: &str, previous: &[IpAddr]) -> Result<DnsAnswer, LookupError> {
+    async fn resolve(&self, host: &str, previous: &[IpAddr]) -> Result<DnsAnswer> {
         if let Ok(address) = host.parse() {
             return Ok(DnsAnswer { addresses: vec![address], ttl: HOSTS_FILE_TTL });
         }
@@ -109,22 +109,15 @@ impl SystemDns {
 }
 
 impl DnsResolver for SystemDns {
-    fn lookup<'a>(
-        &'a self,
-        host: &'a str,
-        previous: &'a [IpAddr],
-    ) -> BoxFuture<'a, Result<DnsAnswer, LookupError>> {
+    fn lookup<'a>(&'a self, host: &'a str, previous: &'a [IpAddr]) -> BoxFuture<'a, Result<DnsAnswer>> {
         Box::pin(self.resolve(host, previous))
     }
 
-    fn lookup_srv<'a>(
-        &'a self,
-        host: &'a str,
-    ) -> BoxFuture<'a, Result<(Vec<SrvRecord>, Duration), LookupError>> {
+    fn lookup_srv<'a>(&'a self, host: &'a str) -> BoxFuture<'a, Result<(Vec<SrvRecord>, Duration)>> {
         Box::pin(async move { self.current_snapshot()?.resolver.lookup_srv(host).await })
     }
 
-    fn reverse_lookup(&self, address: IpAddr) -> BoxFuture<'_, Result<String, LookupError>> {
+    fn reverse_lookup(&self, address: IpAddr) -> BoxFuture<'_, Result<String>> {
         Box::pin(async move {
             let current = self.current_snapshot()?;
             match current.hosts.names.get(&address) {
@@ -145,7 +138,7 @@ impl DnsResolver for SystemDns {
 }
 
 /// Reads a file, treating a missing one as empty.
-fn read_or_empty(path: &Path) -> Result<Vec<u8>, LookupError> {
+fn read_or_empty(path: &Path) -> Result<Vec<u8>> {
     match read_limited(path, MAX_FILE_BYTES) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         read => read.map_err(|error| LookupError::Config(error.to_string())),

@@ -60,11 +60,14 @@ pub struct Budget {
 }
 
 /// A part of the budget, which is returned on drop.
-#[derive(Debug)]
+#[derive(Debug, getset::CopyGetters, getset::Setters)]
 pub struct Reservation {
     pub(crate) budget: &'static Budget,
+    #[getset(get_copy = "pub(crate)")]
     bytes: usize,
     lapsed_bytes: usize,
+    /// Whatever exceeds this counts as lapsed. A new limit applies from the next change on.
+    #[getset(set = "pub(crate)")]
     max_charge: usize,
 }
 
@@ -222,10 +225,6 @@ impl Reservation {
         size
     }
 
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Records how much the holder can take now. Ask for the [allowance](Self::allowance) before growing.
     pub fn set(&mut self, bytes: usize) {
         self.split(bytes, bytes);
@@ -241,11 +240,6 @@ impl Reservation {
     /// Stops charging for a holder that is idle and empty.
     pub(crate) fn lapse(&mut self) {
         self.split(self.size(), 0);
-    }
-
-    /// From the next change on, whatever exceeds `bytes` counts as lapsed.
-    pub(crate) fn set_max_charge(&mut self, bytes: usize) {
-        self.max_charge = bytes;
     }
 
     /// Returns how much the holder can take, including what has lapsed.

@@ -32,7 +32,7 @@ pub(super) struct Controller {
     has_failed_to_measure: AtomicBool,
     stored_bytes: AtomicU64,
     /// The number of running transfers that have had to wait for their readers.
-    stalled_transfers: AtomicUsize,
+    pub(super) stalled_transfers: AtomicUsize,
     incidents: [AtomicU64; Incident::ALL.len()],
     recent_incidents: Mutex<MinuteWindow<{ Incident::ALL.len() }>>,
 }
@@ -45,18 +45,16 @@ pub(super) struct Measurement {
     pub(super) limit: u64,
 }
 
-crds::named_enum! {
-    /// A way in which a shortage affects traffic.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(super) enum Incident {
-        RejectedForMemory,
-        RejectedAtConnectionLimit,
-        DroppedDatagram,
-        /// A second in which a transfer needed more than the other transfers had left.
-        SlowedByTransfers,
-        /// A second in which a transfer needed more than the measured usage allowed.
-        SlowedByUsage,
-    }
+/// A way in which a shortage affects traffic.
+#[crds::apply(crds::named_enum!)]
+pub(super) enum Incident {
+    RejectedForMemory,
+    RejectedAtConnectionLimit,
+    DroppedDatagram,
+    /// A second in which a transfer needed more than the other transfers had left.
+    SlowedByTransfers,
+    /// A second in which a transfer needed more than the measured usage allowed.
+    SlowedByUsage,
 }
 
 impl Controller {
@@ -116,14 +114,6 @@ impl Controller {
 
     pub(super) fn set_stored_bytes(&self, bytes: u64) {
         self.stored_bytes.store(bytes, Relaxed);
-    }
-
-    pub(super) fn begin_stall(&self) {
-        self.stalled_transfers.fetch_add(1, Relaxed);
-    }
-
-    pub(super) fn end_stall(&self) {
-        self.stalled_transfers.fetch_sub(1, Relaxed);
     }
 
     pub(super) fn are_many_stalled(&self) -> bool {

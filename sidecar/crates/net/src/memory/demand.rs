@@ -36,16 +36,21 @@ pub struct Demand {
     pub preferred: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub(crate) struct DemandMeter {
+    #[ctor(default)]
     per_round_trip: RateMeter,
+    #[ctor(default)]
     per_preferred_delay: RateMeter,
+    pub(crate) sampled_at: Instant,
     /// The preferred size that a transfer can have before it has shown that it is long.
     early_preferred_size: usize,
-    pub(crate) sampled_at: Instant,
+    #[ctor(default)]
     total: u64,
     /// The total when the transfer was last idle.
+    #[ctor(default)]
     total_at_pause: u64,
+    #[ctor(default)]
     underused_since: Option<Instant>,
 }
 
@@ -74,18 +79,6 @@ impl Demand {
 }
 
 impl DemandMeter {
-    pub(crate) fn new(now: Instant, early_preferred_size: usize) -> Self {
-        Self {
-            per_round_trip: RateMeter::default(),
-            per_preferred_delay: RateMeter::default(),
-            early_preferred_size,
-            sampled_at: now,
-            total: 0,
-            total_at_pause: 0,
-            underused_since: None,
-        }
-    }
-
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         now >= self.sampled_at + IDLE_PERIOD
     }

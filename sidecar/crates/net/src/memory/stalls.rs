@@ -1,6 +1,6 @@
 //! Handles transfers that take their memory only after their connections were admitted.
 
-use std::{io, time::Duration};
+use std::{io, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use tokio::time::{Instant, sleep_until};
 
@@ -62,7 +62,7 @@ impl StallGuard {
         let max_percent = if std::mem::replace(&mut self.has_stalled, true) {
             ANY_STALL_PERCENT
         } else {
-            CONTROLLER.begin_stall();
+            CONTROLLER.stalled_transfers.fetch_add(1, Relaxed);
             FIRST_STALL_PERCENT
         };
         if CONTROLLER.are_many_stalled() && sheds_at(max_percent) {
@@ -78,7 +78,7 @@ impl StallGuard {
 impl Drop for StallGuard {
     fn drop(&mut self) {
         if self.has_stalled {
-            CONTROLLER.end_stall();
+            CONTROLLER.stalled_transfers.fetch_sub(1, Relaxed);
         }
     }
 }

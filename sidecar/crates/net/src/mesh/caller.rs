@@ -23,18 +23,20 @@ use crate::{
 };
 
 /// The client of an inbound tunnel or of a redirected plaintext connection.
-#[derive(Debug)]
+#[derive(Debug, getset::Getters)]
 pub struct Caller {
     kind: CallerKind,
+    #[getset(get = "pub")]
     pub(crate) addresses: CallAddresses,
-    edge: Arc<EdgeCounters>,
+    pub edge: Arc<EdgeCounters>,
     limits: Mutex<CallerLimits>,
     /// Saves all other callers the lock on each request.
     has_request_rules: AtomicBool,
     is_denied: AtomicBool,
     is_revoked: AtomicBool,
     reader: AtomicWaker,
-    rule_changes: watch::Receiver<()>,
+    /// A channel that changes after new rules have been applied to all callers of this pod.
+    pub rule_changes: watch::Receiver<()>,
 }
 
 #[derive(Debug)]
@@ -128,14 +130,6 @@ impl Caller {
         self.identity().map(|identity| &*identity.client_id)
     }
 
-    pub fn addresses(&self) -> &CallAddresses {
-        &self.addresses
-    }
-
-    pub fn edge(&self) -> &Arc<EdgeCounters> {
-        &self.edge
-    }
-
     /// Counts the whole connection as one call.
     pub fn record_connection(&self, outcome: Outcome) {
         self.edge.record(&CallOutcome { is_denied: self.is_denied(), ..outcome.into() });
@@ -164,11 +158,6 @@ impl Caller {
     /// Returns `true` if the application may trust the identity header on this port.
     pub fn is_declared_http(&self) -> bool {
         self.limits.lock().is_declared_http
-    }
-
-    /// Returns a channel that changes after new rules have been applied to all callers of this pod.
-    pub fn rule_changes(&self) -> watch::Receiver<()> {
-        self.rule_changes.clone()
     }
 
     /// Logs, with a rate limit, that the rules do not let the caller do `action`.

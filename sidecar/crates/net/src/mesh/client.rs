@@ -50,7 +50,7 @@ pub struct TunnelClient {
     allows_downgrade: AtomicBool,
     /// The directory's Services, as `NAMESPACE/NAME`.
     services: ArcSwap<HashSet<Arc<str>>>,
-    lookups: Arc<Lookups>,
+    pub lookups: Arc<Lookups>,
     config_version: AtomicU64,
     confirmed_pods: Mutex<ConfirmedPods>,
     pub(super) log_throttle: LogThrottle,
@@ -100,10 +100,6 @@ impl TunnelClient {
     pub fn sweep(&self, interval: Duration) {
         self.tunnels().sweep(interval, memory::level(), &self.lookups);
         self.pool.sweep();
-    }
-
-    pub fn lookups(&self) -> &Arc<Lookups> {
-        &self.lookups
     }
 
     /// Returns a number that increases whenever [`Self::plan`] may give another result.

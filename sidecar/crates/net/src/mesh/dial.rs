@@ -193,7 +193,7 @@ impl Dialer {
         if stream.get_ref().1.alpn_protocol() == Some(SHARED_ALPN) {
             let (socket, tls) = stream.into_inner();
             let driver = TunnelDriver::new(socket, tls.into(), handshake, &self.tunnels)?;
-            let tunnel = Arc::clone(driver.tunnel());
+            let tunnel = Arc::clone(&driver.tunnel);
             // The streams report the driver's error.
             tokio::spawn(driver.run(|_, _| {}));
             return Ok(DialedTunnel::Shared(tunnel, port));

@@ -74,9 +74,7 @@ pub async fn inspect(tunnel: &mut Tunnel, application: &mut Stream) -> io::Resul
         if let Some(caller) = tunnel.caller().filter(|caller| caller.request_rules().is_some()) {
             caller.log_denial(format_args!("use anything but HTTP"), !is_allowed);
         }
-        if !is_allowed {
-            return Err(io::ErrorKind::PermissionDenied.into());
-        }
+        is_allowed.ok_or(io::ErrorKind::PermissionDenied)?;
     }
     if matches!(content, Content::UnsupportedHttp) {
         tunnel.forbid_client_id_header();

@@ -74,6 +74,7 @@ pub type Subscription = watch::Receiver<Lookup>;
 #[error("the answer refers to an EndpointSlice that was never sent")]
 pub struct MissingSlice;
 
+#[derive(Default)]
 struct Entry {
     lookup: watch::Sender<Lookup>,
     /// `None` for an answer from an earlier run.
@@ -94,11 +95,7 @@ impl Lookup {
 
 impl Entry {
     fn new(answer: Option<Arc<LookupAnswer>>) -> Self {
-        Self {
-            lookup: watch::Sender::new(Lookup { answer, ..Lookup::default() }),
-            last_used: None,
-            is_subscribed: false,
-        }
+        Self { lookup: watch::Sender::new(Lookup { answer, ..Lookup::default() }), ..Self::default() }
     }
 
     fn is_wanted(&self) -> bool {

@@ -4,7 +4,7 @@
 //! before. Only a written Permissive mode does that for a destination that is known to be meshed. Strict mode does
 //! not do it for any endpoint of the mesh's Services, so stale answers cannot downgrade a call.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, mem::DropGuard, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
 use crds::{
@@ -32,9 +32,10 @@ const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(15);
 const BACKGROUND_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of the tunnel to one destination.
-#[derive(Debug)]
+#[derive(Debug, getset::Getters)]
 pub struct TunnelPeer {
     client: Arc<TunnelClient>,
+    #[getset(get = "pub")]
     target: TunnelTarget,
     is_own_address: bool,
     /// The plan for the target's port, and the client's version when it was made.
@@ -88,9 +89,6 @@ pub(crate) struct TunnelCall {
     pub(crate) deadline: Instant,
 }
 
-/// Counts a connection attempt when it is dropped, unless it has succeeded.
-struct AttemptRecorder<'a>(&'a TunnelPeer, Outcome);
-
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Denial(String);
@@ -109,20 +107,6 @@ pub fn connect_outcome<T>(result: &io::Result<T>) -> Outcome {
     }
 }
 
-impl AttemptRecorder<'_> {
-    fn set_outcome(&mut self, outcome: Outcome) {
-        self.1 = outcome;
-    }
-}
-
-impl Drop for AttemptRecorder<'_> {
-    fn drop(&mut self) {
-        if self.1 != Outcome::Success {
-            self.0.record(EdgeProtocol::Tcp, &self.1.into());
-        }
-    }
-}
-
 impl TunnelPeer {
     pub fn new(client: Arc<TunnelClient>, target: TunnelTarget) -> Arc<Self> {
         Arc::new(Self {
@@ -135,10 +119,6 @@ impl TunnelPeer {
             denied_by: ArcSwapOption::empty(),
             replies: ReplyHistory::default(),
         })
-    }
-
-    pub fn target(&self) -> &TunnelTarget {
-        &self.target
     }
 
     /// Returns `true` if the destination is known to be part of the mesh.
@@ -240,9 +220,14 @@ impl TunnelPeer {
             let connected = timeout_at(call.deadline, connect_tcp(address, TcpOptions::default())).await;
             connected?.map(Socket::Tcp)
         };
-        let mut recorder = AttemptRecorder(self, Outcome::Abandoned);
+        // The guard also counts an attempt that is canceled.
+        let mut outcome = DropGuard::new(Outcome::Abandoned, |outcome| {
+            if outcome != Outcome::Success {
+                self.record(EdgeProtocol::Tcp, &outcome.into());
+            }
+        });
         let result = self.connect(call, connect_directly).await;
-        recorder.set_outcome(connect_outcome(&result));
+        *outcome = connect_outcome(&result);
         result
     }
 
@@ -279,7 +264,7 @@ impl TunnelPeer {
 
     async fn look_up(&self) {
         if !self.is_own_address || !self.target.service.is_empty() {
-            self.client.lookups().get_address(self.target.address.ip()).await;
+            self.client.lookups.get_address(self.target.address.ip()).await;
         }
     }
 

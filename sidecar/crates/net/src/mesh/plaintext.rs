@@ -16,18 +16,14 @@ use crate::AsyncTcpStream;
 #[derive(Debug)]
 pub struct PlaintextConnection {
     pub(crate) socket: Arc<AsyncTcpStream>,
-    pub(crate) caller: Arc<Caller>,
+    pub caller: Arc<Caller>,
     pub(super) client_id_scan: Option<ClientIdScan>,
     _open: OpenEdgeGuard,
 }
 
 impl PlaintextConnection {
     pub(super) fn new(socket: Arc<AsyncTcpStream>, caller: Arc<Caller>) -> Box<Self> {
-        Box::new(Self { socket, _open: caller.edge().track_connection(), caller, client_id_scan: None })
-    }
-
-    pub fn caller(&self) -> &Caller {
-        &self.caller
+        Box::new(Self { socket, _open: caller.edge.track_connection(), caller, client_id_scan: None })
     }
 
     /// Makes the connection fail instead of returning a `sidecar-client-id` header.
@@ -59,28 +55,4 @@ impl AsyncRead for PlaintextConnection {
     }
 }
 
-impl AsyncWrite for PlaintextConnection {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.socket.poll_send(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.socket.poll_send_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.socket.shutdown_write())
-    }
-}
+crate::tcp::impl_tcp_write!(PlaintextConnection, socket);

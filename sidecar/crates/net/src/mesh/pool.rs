@@ -31,8 +31,10 @@ const MAX_STREAM_ATTEMPTS: usize = 3;
 const PORT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const PORT_CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
+#[derive(derive_ctor::ctor)]
 pub(super) struct TunnelPool {
     pub(super) dialer: Dialer,
+    #[ctor(default)]
     entries: Mutex<HashMap<PoolKey, Arc<PoolEntry>>>,
 }
 
@@ -70,10 +72,6 @@ enum Slot {
 }
 
 impl TunnelPool {
-    pub(super) fn new(dialer: Dialer) -> Self {
-        Self { dialer, entries: Mutex::default() }
-    }
-
     /// Opens a stream in a shared tunnel, or else a dedicated tunnel.
     pub(super) async fn open(&self, request: DialRequest<'_>) -> Result<AnsweredTunnel, TunnelFailure> {
         let deadline = request.reply_deadline.unwrap_or(request.deadline);

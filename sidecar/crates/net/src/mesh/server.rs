@@ -36,7 +36,7 @@ pub struct TunnelServer {
     same_port_tls: MutualTls,
     access: AccessControl,
     edges: Arc<EdgeTable>,
-    tunnels: Arc<TunnelSet>,
+    pub tunnels: Arc<TunnelSet>,
     handshake_limit: HandshakeLimit,
 }
 
@@ -83,10 +83,6 @@ impl TunnelServer {
             tunnels: Arc::default(),
             handshake_limit: HandshakeLimit::from_memory_limit(),
         }
-    }
-
-    pub fn tunnels(&self) -> &Arc<TunnelSet> {
-        &self.tunnels
     }
 
     /// Returns the account that this pod runs as, or `None` while it has no identity.
@@ -163,7 +159,7 @@ impl TunnelServer {
         mut handle: impl FnMut(TunnelRequest),
     ) -> io::Result<()> {
         let InboundTunnel { driver, origin } = tunnel;
-        let tunnel = Arc::clone(driver.tunnel());
+        let tunnel = Arc::clone(&driver.tunnel);
         let accept = |stream, header| match tunnel.handshake.is_current(&self.identity) {
             true => handle(origin.request(header, TunnelTransport::Shared(stream))),
             // Dropping the stream refuses it, and the client tries again after a new handshake.
@@ -302,7 +298,7 @@ impl TunnelRequest {
     /// Accepts the connection for an authorized caller.
     pub async fn accept(mut self, caller: Arc<Caller>) -> io::Result<Socket> {
         self.send_reply(TunnelReply::Accepted).await?;
-        let open = caller.edge().track_connection();
+        let open = caller.edge.track_connection();
         Ok(Socket::Tunnel(Tunnel::new(self.transport, Some(caller), Some(open))))
     }
 

@@ -86,7 +86,7 @@ impl Tunnel {
     }
 
     pub(super) fn set_caller(&mut self, caller: Arc<Caller>) {
-        self._open = Some(caller.edge().track_connection());
+        self._open = Some(caller.edge.track_connection());
         self.caller = Some(caller);
     }
 

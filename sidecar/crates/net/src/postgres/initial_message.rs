@@ -54,9 +54,7 @@ impl InitialMessage {
         let code = u32::from_be_bytes(code);
         // A length this large probably comes from reading another protocol's text, such as an HTTP request,
         // as an integer.
-        if length > MAX_STARTUP_LEN {
-            return Err(InitialMessageError::NotPostgres);
-        }
+        (length <= MAX_STARTUP_LEN).ok_or(InitialMessageError::NotPostgres)?;
         let body_len =
             length.checked_sub(INITIAL_HEADER_LEN).ok_or(InitialMessageError::InvalidLength(length))?;
         match code {

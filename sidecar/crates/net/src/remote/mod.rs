@@ -45,22 +45,17 @@ pub struct RemoteEndpoint {
 }
 
 /// A request to a [`RemoteEndpoint`], with its limits.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_ctor::ctor)]
 pub struct RequestSpec {
     pub method: Method,
+    #[ctor(default)]
     pub headers: HeaderMap,
+    #[ctor(default)]
     pub body: Bytes,
     /// Timeout for the entire request, including connecting.
     pub timeout: Duration,
     /// Maximum size of the response body.
     pub max_response_bytes: usize,
-}
-
-impl RequestSpec {
-    /// Creates a request without headers or a body.
-    pub fn new(method: Method, timeout: Duration, max_response_bytes: usize) -> Self {
-        Self { method, headers: HeaderMap::new(), body: Bytes::new(), timeout, max_response_bytes }
-    }
 }
 
 /// The reason why a request failed. Never includes headers, which may contain secrets.

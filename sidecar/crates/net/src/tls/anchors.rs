@@ -164,10 +164,7 @@ impl TrustStore {
             return None;
         }
         let usable = check_validity_period(&parsed, now).and_then(|()| check_key_purpose(&parsed, purpose));
-        Some(usable.and_then(|()| match name {
-            Some(name) => check_name(certificate, &parsed, name),
-            None => Ok(()),
-        }))
+        Some(usable.and_then(|()| name.map_or(Ok(()), |name| check_name(certificate, &parsed, name))))
     }
 
     fn is_trusted_v1_certificate(&self, certificate: &X509Certificate<'_>) -> bool {

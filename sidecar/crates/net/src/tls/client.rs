@@ -81,7 +81,9 @@ enum ClientConfigSource {
 }
 
 /// The TLS state for one backend: its server name and session cache.
+#[derive(getset::Getters)]
 pub struct TlsPeer {
+    #[getset(get = "pub")]
     client: Arc<TlsClient>,
     name: Result<ServerName<'static>, String>,
     sessions: Arc<dyn ClientSessionStore>,
@@ -202,10 +204,6 @@ impl TlsPeer {
         Self::new(client, &Address::from((IpAddr::from([0; 4]), 0)), Some(host))
     }
 
-    pub fn client(&self) -> &Arc<TlsClient> {
-        &self.client
-    }
-
     /// Performs the handshake. The caller must apply a timeout. `direct_tls` skips the backend protocol's own
     /// TLS negotiation, for connections that use a different protocol.
     pub async fn handshake(
@@ -231,7 +229,7 @@ impl TlsPeer {
         config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
         let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
         let may_need_start_tls = start_mode == TlsStartMode::Immediate && alpn.is_empty();
-        connected.map(Stream::from).map_err(if may_need_start_tls {
+        connected.map(Stream::from_tls).map_err(if may_need_start_tls {
             explain_handshake_error_with_postgres_hint
         } else {
             explain_handshake_error

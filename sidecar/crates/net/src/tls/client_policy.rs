@@ -15,11 +15,12 @@ use rustls::{
 use super::error::no_identity_error;
 
 /// A snapshot of a listener's client certificate requirements.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, getset::CopyGetters)]
 pub struct ClientPolicy {
     /// The client certificate verifier, or `None` to reject every client.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     allows_plain_text: bool,
+    #[getset(get_copy = "pub")]
     id: ClientPolicyId,
 }
 
@@ -70,10 +71,6 @@ impl ClientPolicy {
     /// Also allows clients that never started TLS. A PostgreSQL listener can accept such clients.
     pub fn allow_plain_text(self) -> Self {
         Self { allows_plain_text: true, id: ClientPolicyId::new(self.id.0), ..self }
-    }
-
-    pub fn id(&self) -> ClientPolicyId {
-        self.id
     }
 
     /// Verifies a client's credentials. Validity periods are checked as of the client's handshake, so that an

@@ -44,7 +44,7 @@ pub struct PeerTlsConfig {
 /// A [`PeerTlsConfig`] that is reloaded from files.
 #[derive(derive_more::Debug)]
 #[debug("MutualFiles({:?})", _0.primary_path())]
-pub struct ReloadablePeerTls(Reloadable<PeerTlsConfig>);
+pub struct ReloadablePeerTls(pub(super) Reloadable<PeerTlsConfig>);
 
 impl PeerTlsConfig {
     /// Creates the configuration for a certificate. `roots` are the CAs that sign the peers' certificates.
@@ -82,7 +82,7 @@ pub async fn connect_peer(config: Arc<ClientConfig>, socket: Socket) -> io::Resu
     let name = ServerName::try_from(PLACEHOLDER_SERVER_NAME).map_err(io::Error::other)?;
     timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, socket))
         .await?
-        .map(Stream::from)
+        .map(Stream::from_tls)
         .map_err(explain_handshake_error)
 }
 
@@ -90,7 +90,7 @@ pub async fn connect_peer(config: Arc<ClientConfig>, socket: Socket) -> io::Resu
 pub async fn accept_peer(config: Arc<ServerConfig>, socket: Socket) -> io::Result<Stream> {
     timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(socket))
         .await?
-        .map(Stream::from)
+        .map(Stream::from_tls)
         .map_err(explain_handshake_error)
 }
 
@@ -107,10 +107,6 @@ impl ReloadablePeerTls {
 
     pub fn current(&self) -> Arc<PeerTlsConfig> {
         self.0.value()
-    }
-
-    pub(super) fn reloadable(&self) -> &Reloadable<PeerTlsConfig> {
-        &self.0
     }
 }
 

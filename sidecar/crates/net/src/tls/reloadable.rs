@@ -58,7 +58,7 @@ impl<T> Reloadable<T> {
     }
 
     pub(super) fn value(&self) -> Arc<T> {
-        self.files.value().load_full()
+        self.files.value.load_full()
     }
 
     /// Reloads the value if the files have changed.
@@ -96,7 +96,7 @@ impl<T> Reloadable<T> {
     }
 
     pub(super) fn paths(&self) -> &[String] {
-        self.files.paths()
+        &self.files.paths
     }
 
     /// Returns the path used in logs and metrics: the certificate file if there is one, or else the CA file.

@@ -169,7 +169,7 @@ impl TlsServer {
             }
         };
         match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-            Ok(accepted) => accepted.map(Stream::from).map_err(explain_handshake_error),
+            Ok(accepted) => accepted.map(Stream::from_tls).map_err(explain_handshake_error),
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
     }

@@ -2,23 +2,26 @@
 //! The store polls their files every second and exports their metrics.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     path::{Path, PathBuf},
-    sync::{Arc, Weak},
+    sync::Arc,
 };
 
 use crds::{
     config::{BackendTls, KvCertificate, ListenerTls},
     diagnosis::SidecarProblem,
 };
-use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, NoLabelSet},
     registry::Registry,
 };
-use sidecar_base::{problem::Problem, watched_file, weak_map::WeakMap};
+use sidecar_base::{
+    problem::Problem,
+    watched_file,
+    weak_map::{WeakList, WeakMap},
+};
 
 use super::{
     AlpnChallenge, ReloadablePeerTls, TlsClient, TlsServer, TlsStartMode, WorkloadIdentity, loopback,
@@ -45,14 +48,16 @@ crds::metrics! {
 }
 
 /// Caches TLS servers and clients by their settings. Clones share the same state.
-#[derive(derive_more::Debug, Clone, Default)]
+#[derive(derive_more::Debug, Clone, Default, getset::Getters)]
 #[debug("TlsStore")]
 pub struct TlsStore {
     cache: Arc<ConfigCache>,
+    /// The sidecar's workload identity. The store does not reload it.
+    #[getset(get = "pub")]
     identity: WorkloadIdentity,
     /// The ACME TLS-ALPN-01 challenge state shared by all servers.
     pub acme_challenge: AlpnChallenge,
-    loopback_server: Option<Arc<TlsServer>>,
+    pub loopback_server: Option<Arc<TlsServer>>,
 }
 
 #[derive(Default)]
@@ -61,7 +66,7 @@ struct ConfigCache {
     servers: WeakMap<(ListenerTls, Vec<Vec<u8>>), TlsServer>,
     clients: WeakMap<(BackendTls, TlsStartMode), TlsClient>,
     /// The TLS configurations for connections between key-value store peers.
-    peers: Mutex<Vec<Weak<ReloadablePeerTls>>>,
+    peers: WeakList<ReloadablePeerTls>,
 }
 
 /// Strong references to the configurations that are still in use.
@@ -82,15 +87,6 @@ impl TlsStore {
     pub fn with_loopback_server(self, key_dir: &Path, certificate_dir: &Path) -> Result<Self, Problem> {
         let server = loopback::load_or_create(key_dir, certificate_dir)?;
         Ok(Self { loopback_server: Some(Arc::new(server)), ..self })
-    }
-
-    pub fn loopback_server(&self) -> Option<Arc<TlsServer>> {
-        self.loopback_server.clone()
-    }
-
-    /// Returns the sidecar's workload identity. The store does not reload it.
-    pub fn identity(&self) -> &WorkloadIdentity {
-        &self.identity
     }
 
     /// Returns the shared server for these settings. See [`TlsServer::load`].
@@ -119,9 +115,7 @@ impl TlsStore {
     /// Loads the configuration for mutual TLS between peers. See [`ReloadablePeerTls::load`].
     pub fn load_peer_tls(&self, files: &KvCertificate) -> Result<Arc<ReloadablePeerTls>, Problem> {
         let loaded = Arc::new(ReloadablePeerTls::load(files)?);
-        let mut peers = self.cache.peers.lock();
-        peers.retain(|peers| peers.strong_count() > 0);
-        peers.push(Arc::downgrade(&loaded));
+        self.cache.peers.push(&loaded);
         Ok(loaded)
     }
 
@@ -137,7 +131,7 @@ impl TlsStore {
         paths.extend(servers.iter().filter_map(|server| server.reloadable()).flat_map(Reloadable::paths));
         paths.extend(servers.iter().flat_map(|server| &*server.sni_certificates).flat_map(Reloadable::paths));
         paths.extend(clients.iter().filter_map(|client| client.reloadable()).flat_map(Reloadable::paths));
-        paths.extend(peers.iter().flat_map(|peers| peers.reloadable().paths()));
+        paths.extend(peers.iter().flat_map(|peers| peers.0.paths()));
         paths.into_iter().map(PathBuf::from).collect()
     }
 
@@ -147,7 +141,7 @@ impl TlsStore {
         servers.iter().filter_map(|server| server.reloadable()).for_each(Reloadable::refresh);
         servers.iter().flat_map(|server| &*server.sni_certificates).for_each(Reloadable::refresh);
         clients.iter().filter_map(|client| client.reloadable()).for_each(Reloadable::refresh);
-        peers.iter().for_each(|peers| peers.reloadable().refresh());
+        peers.iter().for_each(|peers| peers.0.refresh());
     }
 
     /// Returns a problem for each certificate file that has expired or soon will.
@@ -157,7 +151,7 @@ impl TlsStore {
         let mut problems: Vec<_> = named.filter_map(Reloadable::expiry_problem).collect();
         problems.extend(servers.iter().filter_map(|server| server.reloadable()?.expiry_problem()));
         problems.extend(clients.iter().filter_map(|client| client.reloadable()?.expiry_problem()));
-        problems.extend(peers.iter().filter_map(|peers| peers.reloadable().expiry_problem()));
+        problems.extend(peers.iter().filter_map(|peers| peers.0.expiry_problem()));
         problems.sort_by(|left, right| left.subject.cmp(&right.subject));
         problems.dedup();
         problems
@@ -167,93 +161,58 @@ impl TlsStore {
         LiveConfigs {
             servers: self.cache.servers.live_values(),
             clients: self.cache.clients.live_values(),
-            peers: self.cache.peers.lock().iter().filter_map(Weak::upgrade).collect(),
+            peers: self.cache.peers.live_values(),
         }
     }
 }
 
-/// The metric values for one file.
+/// The metric values of the files, by label. Different settings may reference the same file, and share its series.
+#[derive(Default)]
 struct FileMetrics {
-    file: String,
-    expires_at: Option<i64>,
-    reload_failures: u64,
-    failed_handshakes: Option<u64>,
-}
-
-impl TlsStore {
-    fn collect_metrics(&self) -> Vec<FileMetrics> {
-        let LiveConfigs { servers, clients, peers } = self.live_configs();
-        let sni_certificates =
-            servers.iter().flat_map(|server| &*server.sni_certificates).map(FileMetrics::from_reloadable);
-        let servers = servers.iter().map(|server| FileMetrics {
-            file: server.metric_label().to_owned(),
-            expires_at: server.reloadable().and_then(Reloadable::expires_at),
-            reload_failures: server.reloadable().map_or(0, Reloadable::reload_failures),
-            failed_handshakes: Some(server.handshake_failures()),
-        });
-        let clients =
-            clients.iter().filter_map(|client| client.reloadable()).map(FileMetrics::from_reloadable);
-        let peers = peers.iter().map(|peers| FileMetrics::from_reloadable(peers.reloadable()));
-        let mut all: Vec<FileMetrics> = Vec::new();
-        // Different settings may reference the same file. Merge them into one series.
-        for next in servers
-            .chain(sni_certificates)
-            .chain(clients)
-            .chain(peers)
-            .filter(|metrics| !metrics.file.is_empty())
-        {
-            match all.iter_mut().find(|metrics| metrics.file == next.file) {
-                Some(metrics) => metrics.merge(next),
-                None => all.push(next),
-            }
-        }
-        all.sort_by(|a, b| a.file.cmp(&b.file));
-        all
-    }
+    expiries: BTreeMap<String, i64>,
+    reload_failures: BTreeMap<String, u64>,
+    handshake_failures: BTreeMap<String, u64>,
 }
 
 impl FileMetrics {
-    fn from_reloadable<T>(reloadable: &Reloadable<T>) -> Self {
-        Self {
-            file: reloadable.primary_path().to_owned(),
-            expires_at: reloadable.expires_at(),
-            reload_failures: reloadable.reload_failures(),
-            failed_handshakes: None,
+    fn add<T>(&mut self, file: &str, files: Option<&Reloadable<T>>) {
+        *self.reload_failures.entry(file.to_owned()).or_default() +=
+            files.map_or(0, Reloadable::reload_failures);
+        if let Some(expires_at) = files.and_then(Reloadable::expires_at) {
+            let earliest = self.expiries.entry(file.to_owned()).or_insert(expires_at);
+            *earliest = expires_at.min(*earliest);
         }
     }
 
-    fn labels(&self) -> [(&'static str, &str); 1] {
-        [("file", &self.file)]
-    }
-
-    fn merge(&mut self, other: Self) {
-        self.expires_at = self.expires_at.into_iter().chain(other.expires_at).min();
-        self.reload_failures += other.reload_failures;
-        self.failed_handshakes =
-            self.failed_handshakes.into_iter().chain(other.failed_handshakes).reduce(|a, b| a + b);
+    fn add_files<T>(&mut self, files: &Reloadable<T>) {
+        self.add(files.primary_path(), Some(files));
     }
 }
 
 impl Collector for TlsStore {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let all = self.collect_metrics();
+        let LiveConfigs { servers, clients, peers } = self.live_configs();
+        let mut metrics = FileMetrics::default();
+        for server in &servers {
+            let file = server.metric_label();
+            metrics.add(file, server.reloadable());
+            *metrics.handshake_failures.entry(file.to_owned()).or_default() += server.handshake_failures();
+            server.sni_certificates.iter().for_each(|files| metrics.add_files(files));
+        }
+        clients.iter().filter_map(|client| client.reloadable()).for_each(|files| metrics.add_files(files));
+        peers.iter().for_each(|peers| metrics.add_files(&peers.0));
         let mut family = EXPIRY.encode(&mut encoder)?;
-        for metrics in &all {
-            let Some(expires) = metrics.expires_at else { continue };
-            family.encode_family(&metrics.labels())?.encode_gauge(&expires)?;
+        for (file, expires_at) in metrics.expiries.iter().filter(|(file, _)| !file.is_empty()) {
+            family.encode_family(&[("file", file.as_str())])?.encode_gauge(expires_at)?;
         }
-        let mut family = RELOAD_FAILURES.encode(&mut encoder)?;
-        for metrics in &all {
-            let labels = metrics.labels();
-            let mut series = family.encode_family(&labels)?;
-            series.encode_counter::<NoLabelSet, _, u64>(&metrics.reload_failures, None)?;
-        }
-        let mut family = HANDSHAKE_FAILURES.encode(&mut encoder)?;
-        for metrics in &all {
-            let Some(failed) = metrics.failed_handshakes else { continue };
-            let labels = metrics.labels();
-            let mut series = family.encode_family(&labels)?;
-            series.encode_counter::<NoLabelSet, _, u64>(&failed, None)?;
+        for (metric, counts) in
+            [(&RELOAD_FAILURES, metrics.reload_failures), (&HANDSHAKE_FAILURES, metrics.handshake_failures)]
+        {
+            let mut family = metric.encode(&mut encoder)?;
+            for (file, count) in counts.iter().filter(|(file, _)| !file.is_empty()) {
+                let labels = [("file", file.as_str())];
+                family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
+            }
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ use super::{
     index::{self, ObjectIndex},
     keys::StoreSecrets,
 };
-use crate::{CacheKey, StoreError, error::root_cause};
+use crate::{CacheKey, Result, StoreError, error::root_cause};
 
 /// Timeout for requests that no client is waiting for.
 const BACKGROUND_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,8 +105,8 @@ pub(super) enum PutCondition<'a> {
 impl Bucket {
     pub(super) fn new(settings: &Cache, keys: &StoreSecrets) -> Self {
         let encryption_key = keys.master_encryption_key();
-        let prefix = format!("{}/v2/{}", settings.name, encryption_key.id());
-        let legacy_prefix = format!("{}/v1/{}", settings.name, encryption_key.id());
+        let prefix = format!("{}/v2/{}", settings.name, encryption_key.id);
+        let legacy_prefix = format!("{}/v1/{}", settings.name, encryption_key.id);
         Self {
             client: connect::store_client(settings, keys),
             name: settings.settings.bucket_name().to_owned(),
@@ -137,7 +137,7 @@ impl Bucket {
         object: &str,
         range: Option<Range<u64>>,
         first_byte_timeout: Duration,
-    ) -> Result<Option<Download>, StoreError> {
+    ) -> Result<Option<Download>> {
         let range = range.map(|range| format!("bytes={}-{}", range.start, range.end.saturating_sub(1)));
         let request = self.client.get_object().bucket(&self.name).key(object).set_range(range);
         let request = request.customize().interceptor(ResponseInterceptor(limit_error_body)).send();
@@ -159,7 +159,7 @@ impl Bucket {
 
     /// Uploads an object of known length. There is no timeout: the body is copied from a response that a
     /// client is downloading, so a slow client makes the upload slow too.
-    pub(super) async fn put(&self, object: &str, body: ByteStream, length: u64) -> Result<(), StoreError> {
+    pub(super) async fn put(&self, object: &str, body: ByteStream, length: u64) -> Result<()> {
         let put = self.client.put_object().bucket(&self.name).key(object).body(body);
         put_unsigned_payload(put.content_length(length.try_into().unwrap_or(i64::MAX))).await
     }
@@ -170,7 +170,7 @@ impl Bucket {
         object: &str,
         content: Vec<u8>,
         condition: PutCondition<'_>,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool> {
         let PutCondition::IfMatch(etag) = condition else {
             return self.put_once(object, content, condition).await;
         };
@@ -181,12 +181,7 @@ impl Bucket {
     }
 
     /// Tries each form of `If-Match` for as long as the object keeps its ETag, and remembers the one that works.
-    async fn put_and_detect_if_match_form(
-        &self,
-        object: &str,
-        content: Vec<u8>,
-        etag: &str,
-    ) -> Result<bool, StoreError> {
+    async fn put_and_detect_if_match_form(&self, object: &str, content: Vec<u8>, etag: &str) -> Result<bool> {
         for form in [IfMatchForm::Quoted, IfMatchForm::Bare, IfMatchForm::Unsupported] {
             if self.put_once(object, content.clone(), form.condition(etag)).await? {
                 if self.if_match_form.set(form).is_ok() && matches!(form, IfMatchForm::Unsupported) {
@@ -206,12 +201,7 @@ impl Bucket {
         Ok(false)
     }
 
-    async fn put_once(
-        &self,
-        object: &str,
-        content: Vec<u8>,
-        condition: PutCondition<'_>,
-    ) -> Result<bool, StoreError> {
+    async fn put_once(&self, object: &str, content: Vec<u8>, condition: PutCondition<'_>) -> Result<bool> {
         let put = self.client.put_object().bucket(&self.name).key(object).body(content.into());
         let put = match condition {
             PutCondition::Always => put,
@@ -233,7 +223,7 @@ impl Bucket {
         &self,
         object: &str,
         max_bytes: usize,
-    ) -> Result<Option<(Vec<u8>, String)>, StoreError> {
+    ) -> Result<Option<(Vec<u8>, String)>> {
         let Some(mut download) = self.get(object, None, BACKGROUND_REQUEST_TIMEOUT).await? else {
             return Ok(None);
         };
@@ -245,7 +235,7 @@ impl Bucket {
     pub(super) async fn read_index(
         &self,
         key: CacheKey,
-    ) -> Result<Option<(Option<ObjectIndex>, ObjectRevision)>, StoreError> {
+    ) -> Result<Option<(Option<ObjectIndex>, ObjectRevision)>> {
         match self.get(&self.index_path(key), None, BACKGROUND_REQUEST_TIMEOUT).await? {
             Some(object) => self.decode_index(key, object).await.map(Some),
             None => Ok(None),
@@ -256,13 +246,13 @@ impl Bucket {
         &self,
         key: CacheKey,
         mut download: Download,
-    ) -> Result<(Option<ObjectIndex>, ObjectRevision), StoreError> {
+    ) -> Result<(Option<ObjectIndex>, ObjectRevision)> {
         // Ask for one byte more than the maximum to reach EOF, so that the connection can be reused.
         let bytes = download.read_up_to(index::MAX_INDEX_BYTES + 1).await?;
         Ok((ObjectIndex::decode(&bytes, &self.encryption_key, key), download.revision))
     }
 
-    pub(super) async fn delete(&self, object: &str) -> Result<(), StoreError> {
+    pub(super) async fn delete(&self, object: &str) -> Result<()> {
         with_background_timeout(
             self.client
                 .delete_object()
@@ -277,11 +267,7 @@ impl Bucket {
     }
 
     /// Lists up to 1,000 objects under `prefix`.
-    pub(super) async fn list(
-        &self,
-        prefix: &str,
-        continuation_token: Option<String>,
-    ) -> Result<ListPage, StoreError> {
+    pub(super) async fn list(&self, prefix: &str, continuation_token: Option<String>) -> Result<ListPage> {
         let list = self.client.list_objects_v2().bucket(&self.name).prefix(prefix);
         let page = with_background_timeout(
             list.set_continuation_token(continuation_token)
@@ -307,7 +293,7 @@ impl IfMatchForm {
 
 impl Download {
     /// Reads the next `length` bytes of the body, or fewer at EOF.
-    pub(super) async fn read_up_to(&mut self, length: usize) -> Result<Vec<u8>, StoreError> {
+    pub(super) async fn read_up_to(&mut self, length: usize) -> Result<Vec<u8>> {
         let mut buffer = Vec::with_capacity(length);
         while buffer.len() < length {
             if self.unread_chunk.is_empty() {
@@ -327,7 +313,7 @@ impl Download {
 
 /// Sends a `PutObject` without payload signing, which saves hashing the body. The cache's own encryption
 /// already protects its integrity.
-async fn put_unsigned_payload(put: PutObjectFluentBuilder) -> Result<(), StoreError> {
+async fn put_unsigned_payload(put: PutObjectFluentBuilder) -> Result<()> {
     match put.customize().disable_payload_signing().interceptor(ResponseInterceptor(limit_body)).send().await
     {
         Ok(output) if output.e_tag.is_some() => Ok(()),
@@ -361,7 +347,7 @@ fn to_list_entry(object: ListedObject) -> Option<ListEntry> {
     Some(ListEntry { name: object.key?, size, modified: object.last_modified.map_or(0, |time| time.secs()) })
 }
 
-async fn with_background_timeout<T>(request: impl Future<Output = T>) -> Result<T, StoreError> {
+async fn with_background_timeout<T>(request: impl Future<Output = T>) -> Result<T> {
     timeout(BACKGROUND_REQUEST_TIMEOUT, request)
         .await
         .map_err(|_| StoreError::TimedOut(BACKGROUND_REQUEST_TIMEOUT))

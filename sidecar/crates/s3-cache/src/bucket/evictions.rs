@@ -15,7 +15,7 @@ use super::{
     index_writer::{EVICTION_RETRY_WINDOW, IndexWriter},
     store::{CacheStore, MAX_CONCURRENT_DELETES},
 };
-use crate::{CacheKey, StoreError, metrics::EvictionReason};
+use crate::{CacheKey, Result, metrics::EvictionReason};
 
 /// Capacity of the eviction queue. It is large because a single `DeleteObjects` request from a client can
 /// invalidate 1,000 cached objects. If the queue is full, the eviction is dropped: the object stays cached
@@ -93,11 +93,7 @@ async fn evict(
     }
 }
 
-async fn try_evict(
-    store: &CacheStore,
-    index_writer: &IndexWriter,
-    eviction: Eviction,
-) -> Result<(), StoreError> {
+async fn try_evict(store: &CacheStore, index_writer: &IndexWriter, eviction: Eviction) -> Result<()> {
     let bucket = store.bucket().clone();
     let reason = match eviction {
         Eviction::Outdated(key) => {

@@ -28,7 +28,7 @@ pub(super) struct PieceSlice {
 
 /// An object's extents, sorted by start offset. They can overlap if sidecars stored the same bytes
 /// concurrently.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, derive_more::Deref)]
 pub(super) struct Extents(Vec<Extent>);
 
 impl Extent {
@@ -72,18 +72,6 @@ impl Extents {
 
     pub(super) fn remove(&mut self, piece: &PieceName) {
         self.0.retain(|extent| extent.piece != *piece);
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Extent> {
-        self.0.iter()
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     /// Returns the slices that cover `range`, in order, or `None` if any byte is missing.

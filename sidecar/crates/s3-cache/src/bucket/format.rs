@@ -26,7 +26,9 @@ pub(super) const BLOCK_SIZE: usize = 256 << 10;
 /// calls it the seal key.
 pub(super) struct MasterEncryptionKey {
     secret: Prk,
-    id: String,
+    /// A public ID for this encryption key. It keeps objects that were encrypted with different keys
+    /// apart in the bucket.
+    pub(super) id: String,
 }
 
 impl MasterEncryptionKey {
@@ -40,12 +42,6 @@ impl MasterEncryptionKey {
         }
         let id = id[..8].iter().map(|byte| format!("{byte:02x}")).collect();
         Self { secret, id }
-    }
-
-    /// Returns a public ID for this encryption key. It keeps objects that were encrypted with different keys
-    /// apart in the bucket.
-    pub(super) fn id(&self) -> &str {
-        &self.id
     }
 
     /// Derives the key for a single stored object. `name` is random, which makes the key unique.
@@ -247,6 +243,6 @@ mod tests {
     #[test]
     fn key_id_is_stable() {
         // Changing the ID would orphan all stored objects.
-        assert_eq!(seal_key().id(), "fc66cc4256f6b669");
+        assert_eq!(&seal_key().id, "fc66cc4256f6b669");
     }
 }

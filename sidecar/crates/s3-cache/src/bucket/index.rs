@@ -36,14 +36,16 @@ pub(super) const MAX_INDEX_BYTES: usize = 256 << 10;
 /// progress can finish.
 pub(super) const OBSOLETE_PIECE_GRACE_PERIOD_SECS: u64 = 600;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_ctor::ctor)]
 pub(super) struct ObjectIndex {
     pub(super) version: ObjectVersion,
     /// When the first piece of this version was stored, in Unix seconds.
     pub(super) created_at: u64,
+    #[ctor(default)]
     pub(super) extents: Extents,
     /// Stored pieces that have been replaced, each with the Unix time at which that happened. Clients may
     /// still be reading them.
+    #[ctor(default)]
     pub(super) obsolete_pieces: Vec<(u64, PieceName)>,
 }
 
@@ -56,10 +58,6 @@ pub(super) struct IndexUpdate {
 }
 
 impl ObjectIndex {
-    pub(super) fn new(version: ObjectVersion, now: u64) -> Self {
-        Self { version, created_at: now, extents: Extents::default(), obsolete_pieces: Vec::new() }
-    }
-
     /// Applies a sidecar's changes to this index. `age` is the number of seconds since the index was last
     /// written.
     ///

@@ -21,7 +21,7 @@ use super::{
     object::CachedObject,
     store::CacheStore,
 };
-use crate::{CacheKey, StoreError};
+use crate::{CacheKey, Result, StoreError};
 
 /// Pieces stored within this interval are batched into one index write.
 const INDEX_WRITE_BATCH_DELAY: Duration = Duration::from_secs(1);
@@ -135,7 +135,7 @@ impl IndexWriter {
         }
     }
 
-    async fn write_with_retries(&self, object: &CachedObject, since: Instant) -> Result<(), StoreError> {
+    async fn write_with_retries(&self, object: &CachedObject, since: Instant) -> Result<()> {
         let deadline = Instant::now() + INDEX_WRITE_TIMEOUT;
         let mut backoff = INITIAL_BACKOFF;
         let mut conditional = true;
@@ -165,12 +165,7 @@ impl IndexWriter {
 
     /// Makes one attempt to update the index. Returns `false` if this version of the object cannot be
     /// indexed, because the index holds a competing version or the response headers are too large.
-    async fn try_write(
-        &self,
-        object: &CachedObject,
-        since: Instant,
-        conditional: &mut bool,
-    ) -> Result<bool, StoreError> {
+    async fn try_write(&self, object: &CachedObject, since: Instant, conditional: &mut bool) -> Result<bool> {
         let key = object.key;
         let bucket = self.store.bucket().clone();
         let now = now().unsigned_abs();
@@ -210,7 +205,7 @@ impl IndexWriter {
 
     /// Deletes or empties an object's index. The object's data stays available to reads in progress until the
     /// next cleanup deletes it.
-    pub(super) async fn invalidate_index(&self, bucket: &Bucket, key: CacheKey) -> Result<(), StoreError> {
+    pub(super) async fn invalidate_index(&self, bucket: &Bucket, key: CacheKey) -> Result<()> {
         let name = bucket.index_path(key);
         let now = now().unsigned_abs();
         let Some((index, revision)) = bucket.read_index(key).await? else { return Ok(()) };

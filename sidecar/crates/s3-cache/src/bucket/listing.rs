@@ -6,7 +6,7 @@ use super::{
     client::{Bucket, INDEX_SUFFIX, ListEntry},
     extents::PieceName,
 };
-use crate::{CacheKey, StoreError};
+use crate::{CacheKey, Result};
 
 /// The index and pieces of one cached object, as found in a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl ListedObject {
 }
 
 /// Lists all cached objects, page by page. Skips unrelated objects in the bucket.
-pub(super) fn list_objects(bucket: &Bucket) -> impl Stream<Item = Result<Vec<ListedObject>, StoreError>> {
+pub(super) fn list_objects(bucket: &Bucket) -> impl Stream<Item = Result<Vec<ListedObject>>> {
     stream::try_unfold((Some(None), None::<ListedObject>), async |(token, mut last)| {
         let Some(token) = token else { return Ok(last.map(|last| (vec![last], (None, None)))) };
         let page = bucket.list(&bucket.data_prefix, token).await?;

@@ -62,7 +62,7 @@ pub use self::{
     read::CacheRead,
 };
 use crate::{
-    CacheKey, CacheStoreMetrics, CacheUsage, ObstacleCounts, StoreError, VerifyReport,
+    CacheKey, CacheStoreMetrics, CacheUsage, ObstacleCounts, Result, StoreError, VerifyReport,
     breaker::CircuitBreaker, metrics::EvictionReason,
 };
 
@@ -139,7 +139,7 @@ impl Cache {
     pub fn lookup(
         &self,
         key: CacheKey,
-        callback: impl FnOnce(Result<Option<CachedObject>, StoreError>) + Send + 'static,
+        callback: impl FnOnce(Result<Option<CachedObject>>) + Send + 'static,
     ) {
         if !self.are_reads_enabled() {
             return callback(Err(StoreError::Down));
@@ -247,7 +247,7 @@ impl Cache {
 /// Maintenance commands that check, measure, empty and verify a cache.
 impl Cache {
     /// Checks that the credentials allow everything a cache needs: read, write, delete and list.
-    pub async fn check_store_access(&self) -> Result<(), StoreError> {
+    pub async fn check_store_access(&self) -> Result<()> {
         let bucket = self.store.bucket().clone();
         let name = bucket.metadata_path(PROBE_OBJECT_NAME);
         bucket.put_small_object(&name, vec![0], PutCondition::Always).await?;
@@ -257,7 +257,7 @@ impl Cache {
     }
 
     /// Counts the cached objects. Objects that were stored with another encryption key are not included.
-    pub async fn usage(&self) -> Result<CacheUsage, StoreError> {
+    pub async fn usage(&self) -> Result<CacheUsage> {
         let bucket = self.store.bucket().clone();
         let add = async |total: CacheUsage, page: Vec<ListedObject>| {
             let objects = page.iter().filter(|listed| listed.has_index).count() as u64;
@@ -268,7 +268,7 @@ impl Cache {
     }
 
     /// Deletes all objects that were stored with this cache's encryption key, and returns their number.
-    pub async fn purge(&self) -> Result<u64, StoreError> {
+    pub async fn purge(&self) -> Result<u64> {
         let bucket = self.store.bucket().clone();
         let mut pages = std::pin::pin!(list_objects(&bucket));
         let mut deleted = 0;
@@ -282,7 +282,7 @@ impl Cache {
     }
 
     /// Reads all objects that were stored with this cache's encryption key, and deletes the corrupt ones.
-    pub async fn verify(&self) -> Result<VerifyReport, StoreError> {
+    pub async fn verify(&self) -> Result<VerifyReport> {
         let bucket = self.store.bucket().clone();
         let mut pages = std::pin::pin!(list_objects(&bucket));
         let mut report = VerifyReport::default();
@@ -299,7 +299,7 @@ impl Cache {
         Ok(report)
     }
 
-    async fn verify_object(&self, bucket: &Bucket, listed: &ListedObject) -> Result<bool, StoreError> {
+    async fn verify_object(&self, bucket: &Bucket, listed: &ListedObject) -> Result<bool> {
         let Some((index, revision)) = bucket.read_index(listed.key).await? else { return Ok(true) };
         let Some(index) = index else { return Ok(false) };
         let ranges: Vec<_> = index.extents.iter().map(|extent| extent.range()).collect();

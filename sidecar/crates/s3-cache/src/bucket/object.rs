@@ -23,10 +23,13 @@ use crate::{CacheKey, ObjectVersion};
 
 /// One version of a cached object: its response headers and the byte ranges that are stored. Several
 /// instances with different headers can refer to the same stored bytes.
-#[derive(Debug)]
+#[derive(Debug, getset::CopyGetters, getset::Getters, derive_ctor::ctor)]
 pub struct CachedObject {
+    #[getset(get_copy = "pub")]
     pub(super) key: CacheKey,
+    #[getset(get = "pub")]
     pub(super) version: ObjectVersion,
+    #[ctor(default)]
     pub(super) piece_tracker: Arc<PieceTracker>,
 }
 
@@ -72,11 +75,6 @@ struct PieceState {
 }
 
 impl CachedObject {
-    /// Creates an object with no stored pieces.
-    pub fn new(key: CacheKey, version: ObjectVersion) -> Self {
-        Self { key, version, piece_tracker: Arc::default() }
-    }
-
     /// Creates an object from its index, which was written at `written_at` (Unix seconds).
     pub(super) fn from_index(key: CacheKey, index: ObjectIndex, written_at: i64) -> Self {
         let object = Self::new(key, index.version);
@@ -93,17 +91,9 @@ impl CachedObject {
         Self { key: self.key, version, piece_tracker: Arc::clone(&self.piece_tracker) }
     }
 
-    pub fn key(&self) -> CacheKey {
-        self.key
-    }
-
-    pub fn version(&self) -> &ObjectVersion {
-        &self.version
-    }
-
     /// Returns `true` if all of `range` is stored.
     pub fn is_stored(&self, range: Range<u64>) -> bool {
-        self.stored_slices(range).is_some()
+        self.piece_tracker.state.load().extents.slices(range).is_some()
     }
 
     /// Returns the longest runs of stored bytes within `range`, in order.
@@ -211,10 +201,6 @@ impl CachedObject {
     /// Forgets all indexed pieces, because a lookup that began at `started_at` found no index.
     pub fn clear_indexed_pieces(&self, started_at: Instant) {
         self.piece_tracker.sync_with_index(&Extents::default(), &IndexUpdate::default(), started_at);
-    }
-
-    pub(super) fn stored_slices(&self, range: Range<u64>) -> Option<Vec<PieceSlice>> {
-        self.piece_tracker.state.load().extents.slices(range)
     }
 
     /// Returns the part of `range` to store as a new piece, or `None` if nothing is missing. If the index is

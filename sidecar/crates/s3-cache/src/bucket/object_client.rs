@@ -7,7 +7,7 @@ use super::{
     client::{Bucket, PutCondition},
     keys::StoreSecrets,
 };
-use crate::StoreError;
+use crate::{Result, StoreError};
 
 /// A listing of more objects than this fails.
 const MAX_LISTED_OBJECTS: usize = 100_000;
@@ -22,7 +22,7 @@ impl ObjectClient {
         Ok((Self(Bucket::new(settings, &secrets)), secrets.encryption_secret))
     }
 
-    pub async fn list_names(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
+    pub async fn list_names(&self, prefix: &str) -> Result<Vec<String>> {
         let (mut names, mut token) = (Vec::new(), None);
         for _ in 0..MAX_LISTED_OBJECTS / 1000 {
             let page = self.0.list(prefix, token).await?;
@@ -36,18 +36,18 @@ impl ObjectClient {
     }
 
     /// Reads up to `max_bytes` of an object. Returns `None` if it does not exist.
-    pub async fn read(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, StoreError> {
+    pub async fn read(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>> {
         Ok(self.0.get_small_object(name, max_bytes).await?.map(|(content, _)| content))
     }
 
-    pub async fn write(&self, name: &str, content: Vec<u8>) -> Result<(), StoreError> {
+    pub async fn write(&self, name: &str, content: Vec<u8>) -> Result<()> {
         let is_written = self.0.put_small_object(name, content, PutCondition::Always).await?;
         is_written
             .then_some(())
             .ok_or_else(|| StoreError::Failed { status: 409, code: "Conflict".to_owned() })
     }
 
-    pub async fn remove(&self, name: &str) -> Result<(), StoreError> {
+    pub async fn remove(&self, name: &str) -> Result<()> {
         self.0.delete(name).await
     }
 }

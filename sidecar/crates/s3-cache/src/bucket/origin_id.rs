@@ -10,7 +10,7 @@ use sidecar_base::{backoff::Backoff, watched_file::sha256_digest};
 use tokio::time::sleep;
 
 use super::{client::PutCondition, store::CacheStore};
-use crate::StoreError;
+use crate::{Result, StoreError};
 
 /// How often the record is read again. It disappears with a lifecycle rule or a new seal key.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
@@ -42,11 +42,7 @@ pub(super) async fn follow(
 }
 
 /// Returns `None` if the store is down or another sidecar has just recorded its ID.
-async fn read_or_record(
-    store: &CacheStore,
-    name: &str,
-    id: OriginId,
-) -> Result<Option<OriginId>, StoreError> {
+async fn read_or_record(store: &CacheStore, name: &str, id: OriginId) -> Result<Option<OriginId>> {
     if !store.read_breaker.is_closed() {
         return Ok(None);
     }

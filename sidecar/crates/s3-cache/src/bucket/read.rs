@@ -30,7 +30,7 @@ use super::{
     shared_body::{InFlightResponse, ReadWaitBudget},
     store::CacheStore,
 };
-use crate::StoreError;
+use crate::{Result, StoreError};
 
 /// Maximum number of blocks that are queued for one client. The block being downloaded and the block being
 /// sent are not counted.
@@ -98,7 +98,7 @@ pub struct CacheRead {
 }
 
 /// The next block, or `None` at the end of the range.
-type BlockResult = Result<Option<DecryptedBlock>, StoreError>;
+type BlockResult = Result<Option<DecryptedBlock>>;
 
 struct DecryptedBlock {
     bytes: Bytes,
@@ -109,7 +109,7 @@ struct DecryptedBlock {
 
 impl CacheRead {
     /// Waits until the first block has been received and verified.
-    pub async fn wait_for_first_block(&mut self) -> Result<(), StoreError> {
+    pub async fn wait_for_first_block(&mut self) -> Result<()> {
         if self.first_block.is_none() {
             let first = self.receiver.recv().await.unwrap_or(Err(StoreError::Closed))?;
             self.first_block = Some(first.map(|block| block.bytes).unwrap_or_default());
@@ -119,7 +119,7 @@ impl CacheRead {
 
     /// Polls for the next verified bytes of the requested range, in order. Returns `None` only after the
     /// entire range has been delivered.
-    pub fn poll_block(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, StoreError>>> {
+    pub fn poll_block(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes>>> {
         if let Some(first) = self.first_block.take().filter(|first| !first.is_empty()) {
             return Poll::Ready(Some(Ok(first)));
         }
@@ -190,7 +190,7 @@ impl ObjectReader {
         range: Range<u64>,
         permit: &ReadPermit,
         sender: &mpsc::Sender<BlockResult>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<()> {
         let _subscribers = self.object.subscribe_to_in_flight_responses(&range);
         let max_wait = self.store.first_byte_timeout();
         let mut offset = range.start;
@@ -226,7 +226,7 @@ impl ObjectReader {
         range: Range<u64>,
         budget: &mut ReadWaitBudget,
         (permit, sender): (&ReadPermit, &mpsc::Sender<BlockResult>),
-    ) -> Result<u64, StoreError> {
+    ) -> Result<u64> {
         let mut subscriber = body.subscribe();
         let mut offset = range.start;
         while offset < range.end {
@@ -250,12 +250,12 @@ impl ObjectReader {
         slices: Vec<PieceSlice>,
         permit: &ReadPermit,
         sender: &mpsc::Sender<BlockResult>,
-    ) -> Result<u64, StoreError> {
+    ) -> Result<u64> {
         let bucket = Arc::clone(&self.store.bucket());
         let end = slices.last().map_or(0, PieceSlice::end);
         let mut slices = slices.into_iter().peekable();
         self.recent_reads.record_read(self.object.key, self.object.written_at());
-        let mut next = None::<AbortOnDropHandle<Result<Stored, StoreError>>>;
+        let mut next = None::<AbortOnDropHandle<Result<Stored>>>;
         while let Some(slice) = slices.next() {
             let download = match next.take() {
                 Some(prefetch) => prefetch.await.unwrap_or(Err(StoreError::Closed)),
@@ -301,11 +301,7 @@ impl ObjectReader {
         Ok(end)
     }
 
-    async fn fetch_slice(
-        self: Arc<Self>,
-        bucket: Arc<Bucket>,
-        slice: PieceSlice,
-    ) -> Result<Stored, StoreError> {
+    async fn fetch_slice(self: Arc<Self>, bucket: Arc<Bucket>, slice: PieceSlice) -> Result<Stored> {
         let PieceSlice { extent, range_in_piece: range } = slice;
         let is_entire_piece = range == (0..extent.length);
         let stored_range = (!is_entire_piece).then(|| encrypted_range(extent.length, &range));

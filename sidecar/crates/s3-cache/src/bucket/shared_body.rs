@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::{sync::watch, time::timeout};
 
 use super::blocks::PooledBlock;
-use crate::StoreError;
+use crate::{Result, StoreError};
 
 /// How many of a response's most recent bytes are kept in memory, so that concurrent requests for the same
 /// object can read them. The first bytes of every response are buffered even if no such request exists yet.
@@ -245,7 +245,7 @@ impl InFlightResponseReader {
         &mut self,
         offset: u64,
         budget: &mut ReadWaitBudget,
-    ) -> Result<Option<Bytes>, StoreError> {
+    ) -> Result<Option<Bytes>> {
         let since = Instant::now();
         loop {
             let stalled_before = {

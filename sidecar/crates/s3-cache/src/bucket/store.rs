@@ -26,7 +26,7 @@ use super::{
     object::CachedObject,
 };
 use crate::{
-    CacheKey, CacheStoreMetrics, StoreError,
+    CacheKey, CacheStoreMetrics, Result, StoreError,
     breaker::CircuitBreaker,
     metrics::{self, AbandonReason, EvictionReason, StoreStats},
 };
@@ -73,7 +73,7 @@ impl CacheStore {
     }
 
     /// Fetches an object's index on behalf of a waiting client.
-    pub(super) async fn lookup(&self, key: CacheKey) -> Result<Option<CachedObject>, StoreError> {
+    pub(super) async fn lookup(&self, key: CacheKey) -> Result<Option<CachedObject>> {
         let bucket = self.bucket.load_full();
         let Some(download) = self.read(&bucket, &bucket.index_path(key), None).await? else {
             return Ok(None);
@@ -91,7 +91,7 @@ impl CacheStore {
         bucket: &Bucket,
         name: &str,
         range: Option<Range<u64>>,
-    ) -> Result<Option<Stored>, StoreError> {
+    ) -> Result<Option<Stored>> {
         let started_at = Instant::now();
         let result = bucket.get(name, range, self.first_byte_timeout()).await;
         self.stats.first_byte_latency.observe(started_at.elapsed());
@@ -110,7 +110,7 @@ impl CacheStore {
         self.read_breaker.record_failure(error.clone());
     }
 
-    pub(super) async fn write(&self, name: &str, body: ByteStream, length: u64) -> Result<(), StoreError> {
+    pub(super) async fn write(&self, name: &str, body: ByteStream, length: u64) -> Result<()> {
         self.bucket.load_full().put(name, body, length).await
     }
 
@@ -141,7 +141,7 @@ impl CacheStore {
         bucket: &Bucket,
         listed: &ListedObject,
         reason: EvictionReason,
-    ) -> Result<(), StoreError> {
+    ) -> Result<()> {
         if listed.has_index {
             self.delete(bucket, vec![bucket.index_path(listed.key)]).await?;
             self.stats.record_eviction(reason);
@@ -152,7 +152,7 @@ impl CacheStore {
     }
 
     /// Deletes the named objects concurrently.
-    pub(super) async fn delete(&self, bucket: &Bucket, names: Vec<String>) -> Result<(), StoreError> {
+    pub(super) async fn delete(&self, bucket: &Bucket, names: Vec<String>) -> Result<()> {
         let deleted = stream::iter(names).map(|name| Ok(async move { bucket.delete(&name).await }.boxed()));
         let deleted = deleted.try_for_each_concurrent(MAX_CONCURRENT_DELETES, |deleted| deleted).await;
         deleted.inspect_err(|_| self.stats.record_failure())

@@ -144,9 +144,7 @@ impl CredentialsEndpoint {
     /// Checks the caller's `authorization` header and returns credentials that will stay valid for a while.
     pub async fn credentials(&self, authorization: &[u8]) -> Result<Arc<Credentials>, CredentialsDenied> {
         let config = self.active_config.load_full().ok_or(CredentialsDenied::NotConfigured)?;
-        if !config.authorization.matches(authorization) {
-            return Err(CredentialsDenied::Unauthorized);
-        }
+        config.authorization.matches(authorization).ok_or(CredentialsDenied::Unauthorized)?;
         self.issue(&config.credentials).await
     }
 
@@ -156,9 +154,7 @@ impl CredentialsEndpoint {
         authorization: &[u8],
     ) -> Result<Arc<Credentials>, CredentialsDenied> {
         let relay = self.relay(DEFAULT_REGION).ok_or(CredentialsDenied::NoAgent)?;
-        if !relay.accepts(authorization) {
-            return Err(CredentialsDenied::Unauthorized);
-        }
+        relay.accepts(authorization).ok_or(CredentialsDenied::Unauthorized)?;
         self.issue(&relay.credentials).await
     }
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::SystemTime};
 use aws_config::{default_provider::credentials::DefaultCredentialsChain, provider_config::ProviderConfig};
 use aws_credential_types::{
     Credentials,
-    provider::{ProvideCredentials, error::CredentialsError, future},
+    provider::{ProvideCredentials, error::CredentialsError},
 };
 use aws_sdk_s3::config::{Region, SharedHttpClient};
 use futures::{
@@ -59,7 +59,7 @@ impl EnvironmentCredentials {
         Self { source: Arc::new(source), in_flight_fetch: Mutex::default() }
     }
 
-    async fn credentials(&self) -> Result<Credentials, CredentialsError> {
+    pub(super) async fn credentials(&self) -> Result<Credentials, CredentialsError> {
         let fetch = self.in_flight_fetch.lock().get_or_insert_with(|| self.start_fetch()).clone();
         let mut fetched = fetch.await;
         if fetched.as_ref().is_ok_and(has_expired) {
@@ -81,15 +81,6 @@ impl EnvironmentCredentials {
     }
 }
 
-fn has_expired(credentials: &Credentials) -> bool {
+pub fn has_expired(credentials: &Credentials) -> bool {
     credentials.expiry().is_some_and(|expiry| expiry <= SystemTime::now())
-}
-
-impl ProvideCredentials for EnvironmentCredentials {
-    fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
-    where
-        Self: 'a,
-    {
-        future::ProvideCredentials::new(self.credentials())
-    }
 }

@@ -2,10 +2,7 @@
 
 use std::{fs, sync::Arc};
 
-use aws_credential_types::{
-    Credentials,
-    provider::{ProvideCredentials, error::CredentialsError, future},
-};
+use aws_credential_types::{Credentials, provider::error::CredentialsError};
 use crds::config::{AwsKeyFiles, InlineCacheKeys};
 use parking_lot::Mutex;
 use sidecar_base::{
@@ -81,7 +78,7 @@ impl FileCredentials {
         Ok(Self { settings: settings.clone(), file_reader: ConsistentFileReader::default() })
     }
 
-    async fn credentials(&self) -> Result<Credentials, CredentialsError> {
+    pub(super) async fn credentials(&self) -> Result<Credentials, CredentialsError> {
         let settings = self.settings.clone();
         let keys =
             self.file_reader.read(key_paths(&settings), move || read_required_key_pair(&settings)).await;
@@ -110,15 +107,6 @@ fn read_required_key_pair(settings: &AwsKeyFiles) -> Result<InlineCacheKeys, Pro
     read_key_pair(access_key_file.as_deref(), secret_key_file.as_deref())?.ok_or_else(missing)
 }
 
-impl ProvideCredentials for FileCredentials {
-    fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
-    where
-        Self: 'a,
-    {
-        future::ProvideCredentials::new(self.credentials())
-    }
-}
-
 pub(super) fn read_key_string(path: &str) -> Result<String, Problem> {
     String::from_utf8(read_key(path)?).map_err(|_| empty_key_error(path))
 }
@@ -136,6 +124,8 @@ fn empty_key_error(path: &str) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use aws_credential_types::provider::ProvideCredentials;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -23,6 +23,7 @@ pub(crate) use self::environment::EnvironmentCredentials;
 pub use self::{
     command_key::{load_command_key, load_site_key},
     env_from::EnvFrom,
+    environment::has_expired,
     keyring::Keyring,
     principal::Principal,
     refresh::RefreshingCredentials,
@@ -31,6 +32,7 @@ pub use self::{
 };
 pub use endpoint::{CredentialsDenied, CredentialsEndpoint};
 
+use aws_credential_types::provider;
 use crds::config::AwsCredentials;
 use sidecar_base::problem::Problem;
 
@@ -39,3 +41,25 @@ pub fn validate(settings: &AwsCredentials) -> Result<(), Problem> {
     keys::read_key_string(&settings.token_file).map_err(|problem| problem.with_path_prefix("tokenFile"))?;
     web_identity::WebIdentityProvider::new(settings).map(drop)
 }
+
+/// Implements the SDK's provider trait with the type's `async fn credentials`.
+macro_rules! impl_provide_credentials {
+    ($($provider:ty),+) => {$(
+        impl provider::ProvideCredentials for $provider {
+            fn provide_credentials<'a>(&'a self) -> provider::future::ProvideCredentials<'a>
+            where
+                Self: 'a,
+            {
+                provider::future::ProvideCredentials::new(self.credentials())
+            }
+        }
+    )+};
+}
+
+impl_provide_credentials!(
+    EnvironmentCredentials,
+    keys::FileCredentials,
+    pod::AgentCredentials,
+    signing::DefaultChainSessions,
+    web_identity::WebIdentityProvider
+);

@@ -9,7 +9,7 @@ use aws_config::{
 };
 use aws_credential_types::{
     Credentials,
-    provider::{self, ProvideCredentials, SharedCredentialsProvider, future},
+    provider::{self, ProvideCredentials, SharedCredentialsProvider},
 };
 use aws_sdk_sts::{
     Client,
@@ -78,7 +78,7 @@ fn own_variable(name: &str) -> Option<String> {
 
 /// Provides credentials from a container endpoint, such as the agent of EKS Pod Identity.
 #[derive(Debug)]
-struct AgentCredentials {
+pub(super) struct AgentCredentials {
     region: Region,
     sts_url: String,
     http: SharedHttpClient,
@@ -86,7 +86,7 @@ struct AgentCredentials {
 }
 
 impl AgentCredentials {
-    async fn credentials(&self) -> provider::Result {
+    pub(super) async fn credentials(&self) -> provider::Result {
         let config = ProviderConfig::default().with_http_client(self.http.clone());
         let agent = EcsCredentialsProvider::builder().configure(&config).build();
         let mut credentials = self.clock_skew.adjust_expiry(agent.provide_credentials().await?);
@@ -118,14 +118,5 @@ impl AgentCredentials {
         let arn = caller.ok()?.arn?;
         let (role, _session) = arn.rsplit_once('/')?;
         role.contains(":assumed-role/").then(|| role.to_owned())
-    }
-}
-
-impl ProvideCredentials for AgentCredentials {
-    fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
-    where
-        Self: 'a,
-    {
-        future::ProvideCredentials::new(self.credentials())
     }
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use aws_credential_types::{
     Credentials,
-    provider::{self, ProvideCredentials, SharedCredentialsProvider, future},
+    provider::{self, ProvideCredentials, SharedCredentialsProvider},
 };
 use aws_sdk_s3::config::Region;
 use crds::config::AwsSigv4;
@@ -98,7 +98,7 @@ impl SigningCredentials {
 
 /// Gives the sessions of the SDK's default chain a [`Principal`] that outlasts their renewal.
 #[derive(Debug)]
-struct DefaultChainSessions {
+pub(super) struct DefaultChainSessions {
     chain: EnvironmentCredentials,
     endpoint: Arc<CredentialsEndpoint>,
     /// The chain does not name its role, so this random value keeps other sidecars from sharing the principal.
@@ -106,7 +106,7 @@ struct DefaultChainSessions {
 }
 
 impl DefaultChainSessions {
-    async fn credentials(&self) -> provider::Result {
+    pub(super) async fn credentials(&self) -> provider::Result {
         let mut credentials = self.chain.provide_credentials().await?;
         let served = self.endpoint.source().and_then(|source| source.current());
         // An edit of `awsCredentials` can change the role of a running pod.
@@ -118,14 +118,5 @@ impl DefaultChainSessions {
             credentials.set_property(principal);
         }
         Ok(credentials)
-    }
-}
-
-impl ProvideCredentials for DefaultChainSessions {
-    fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
-    where
-        Self: 'a,
-    {
-        future::ProvideCredentials::new(self.credentials())
     }
 }

@@ -9,6 +9,8 @@ use crds::{names::aws::domain_for_region, settings::AwsCredentialsSettings};
 const GLOBAL_ENDPOINT: &str = "https://sts.amazonaws.com";
 
 /// A group of AWS regions with its own accounts and domain.
+#[derive(derive_ctor::ctor)]
+#[ctor(const new)]
 struct Partition {
     name: &'static str,
     region_prefix: &'static str,
@@ -25,12 +27,6 @@ const PARTITIONS: [Partition; 7] = [
     Partition::new("aws-iso-f", "us-isof-", "us-isof-south-1"),
     Partition::new("aws-us-gov", "us-gov-", "us-gov-west-1"),
 ];
-
-impl Partition {
-    const fn new(name: &'static str, region_prefix: &'static str, default_region: &'static str) -> Self {
-        Self { name, region_prefix, default_region }
-    }
-}
 
 /// Returns the STS URL: the `sts` setting if present, otherwise the endpoint for the configured region or the
 /// one in the environment.

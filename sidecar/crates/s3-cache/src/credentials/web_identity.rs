@@ -6,10 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use aws_credential_types::{
-    Credentials,
-    provider::{ProvideCredentials, error::CredentialsError, future},
-};
+use aws_credential_types::{Credentials, provider::error::CredentialsError};
 use aws_sdk_sts::{
     Client,
     config::{BehaviorVersion, Config, Region, retry::RetryConfig, timeout::TimeoutConfig},
@@ -126,6 +123,10 @@ impl WebIdentityProvider {
         self.endpoint.split('?').next().unwrap_or_default()
     }
 
+    pub(super) async fn credentials(&self) -> Result<Credentials, CredentialsError> {
+        self.exchange_token().await.map_err(CredentialsError::provider_error)
+    }
+
     /// Exchanges the token, and retries after transient errors.
     async fn exchange_token(&self) -> Result<Credentials, String> {
         let retry_until = Instant::now() + RETRY_WINDOW;
@@ -175,16 +176,6 @@ impl WebIdentityProvider {
         let session_policy = settings.session_policy.as_deref().unwrap_or_default();
         credentials.set_property(Principal::for_role(&self.endpoint, role, session_policy));
         Ok(self.clock_skew.adjust_expiry(credentials))
-    }
-}
-
-impl ProvideCredentials for WebIdentityProvider {
-    fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
-    where
-        Self: 'a,
-    {
-        let exchanged = async { self.exchange_token().await.map_err(CredentialsError::provider_error) };
-        future::ProvideCredentials::new(exchanged)
     }
 }
 

@@ -78,6 +78,8 @@ impl EvictionPolicy {
                 *sample = Some((key, offset));
             }
         }
+        let prefetched_bytes = fill.progress.reservation.get().map_or(0, |_| range.end - range.start);
+        active.segment.unread_prefetched_bytes.fetch_add(prefetched_bytes, Relaxed);
         let progress = Arc::downgrade(&fill.progress);
         active.fills.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&progress));
         active.fills.push(progress);
@@ -90,7 +92,7 @@ impl EvictionPolicy {
         sealed.sort_by_cached_key(|owned| (owned.last_used_ms(), owned.segment.number));
         self.update_protection(sealed);
         // A large response must not evict its own start.
-        sealed.sort_by_cached_key(|owned| (owned.has_running_fill(), owned.is_protected));
+        sealed.sort_by_cached_key(|owned| (owned.has_running_fill(), !owned.is_wasted(), owned.is_protected));
         let index = sealed.iter().position(|owned| owned.segment.try_begin_eviction())?;
         let victim = sealed.remove(index);
         self.remember(&victim);
@@ -172,6 +174,11 @@ impl OwnedSegment {
 
     fn last_used_ms(&self) -> u64 {
         self.segment.last_used_ms.load(Relaxed)
+    }
+
+    /// Returns `true` if most of the bytes were prefetched, and no client has read them.
+    fn is_wasted(&self) -> bool {
+        self.segment.unread_prefetched_bytes.load(Relaxed) > self.data_bytes / 2
     }
 
     fn has_running_fill(&self) -> bool {

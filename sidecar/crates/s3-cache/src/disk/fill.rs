@@ -14,6 +14,7 @@ use tokio::time::{Sleep, sleep};
 use super::{
     object::FillProgress,
     pacing::PAUSE_MS,
+    room::DiskReservation,
     store::FillRegistration,
     writer::{Chunk, Command},
 };
@@ -50,6 +51,11 @@ impl DiskFill {
             is_finished: false,
             is_truncated: false,
         }
+    }
+
+    /// Holds the reservation until the bytes are written. While they stay unread, they are the first to be evicted.
+    pub fn mark_as_prefetch(&self, reservation: DiskReservation) {
+        let _ = self.progress().reservation.set(reservation);
     }
 
     pub fn needs_more_bytes(&self) -> bool {

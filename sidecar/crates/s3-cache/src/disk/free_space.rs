@@ -26,10 +26,12 @@ pub(super) struct DiskSpace {
 }
 
 /// One cache's limit on its file system.
+#[derive(derive_ctor::ctor)]
 pub(super) struct FreeSpaceLimit {
     is_node_disk: bool,
     /// The most that has been free, counting the cache's own bytes. A kubelet admits no pod while it lacks space,
     /// so its threshold is lower than this.
+    #[ctor(default)]
     peak_free: u64,
 }
 
@@ -40,10 +42,6 @@ impl DiskSpace {
 }
 
 impl FreeSpaceLimit {
-    pub(super) fn new(is_node_disk: bool) -> Self {
-        Self { is_node_disk, peak_free: 0 }
-    }
-
     /// Returns `true` if a cache that holds `stored` bytes may keep them and add `needed` more.
     pub(super) fn has_room(&mut self, space: DiskSpace, stored: u64, needed: u64) -> bool {
         // Some file systems, such as ramfs, report no size.

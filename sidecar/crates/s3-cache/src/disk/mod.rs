@@ -16,6 +16,7 @@ mod maintenance;
 mod object;
 mod pacing;
 mod read;
+mod room;
 mod segment;
 mod slot;
 mod store;
@@ -39,8 +40,13 @@ use tokio::{
 };
 
 pub use self::{
-    fill::DiskFill, lease::DiskLease, location::DiskSettings, maintenance::DiskDirectory, object::DiskObject,
+    fill::DiskFill,
+    lease::DiskLease,
+    location::DiskSettings,
+    maintenance::DiskDirectory,
+    object::DiskObject,
     read::DiskRead,
+    room::{DiskReservation, DiskRoom},
 };
 use self::{
     store::{DiskStore, FillRegistration},
@@ -124,6 +130,23 @@ impl DiskCache {
         self.are_reads_enabled().then(|| DiskRead::start(&self.store, object, range, can_resume))?
     }
 
+    /// Starts reading `range` of the concatenation of `parts`, each of which is a key and a length. Waits for the bytes
+    /// that are still queued for the disk.
+    pub async fn read_joined(&self, parts: &[(CacheKey, u64)], range: Range<u64>) -> Option<DiskRead> {
+        let objects: Vec<_> = parts.iter().map(|(key, _)| self.lookup(key)).collect();
+        if objects.iter().flatten().any(|object| object.has_fills()) {
+            timeout(self.store.io_timeout(), self.flush()).await.ok()?;
+        }
+        let first = objects.iter().flatten().next()?;
+        let joined = DiskObject::new(first.key, first.version(), false);
+        let mut offset = 0;
+        for (object, (_, length)) in objects.iter().zip(parts) {
+            object.iter().for_each(|object| joined.append(object, offset));
+            offset += length;
+        }
+        self.read(Arc::new(joined), range, true)
+    }
+
     /// Starts storing `range` of a version, which replaces any other version. Only a version that
     /// `is_persistent` survives a restart. Returns `None` if the range is already stored or cannot be.
     pub fn start_fill(
@@ -183,8 +206,16 @@ impl DiskCache {
         !self.store.is_behind() && self.store.can_keep_unread_bytes()
     }
 
+    pub fn room(&self) -> &Arc<DiskRoom> {
+        &self.store.room
+    }
+
+    pub fn capacity(&self) -> u64 {
+        self.store.settings.load().capacity
+    }
+
     pub fn max_fill_bytes(&self) -> u64 {
-        self.store.settings.load().capacity / 2
+        self.capacity() / 2
     }
 
     fn check_admission(&self, length: u64) -> Result<(), AbandonReason> {

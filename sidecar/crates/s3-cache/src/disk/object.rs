@@ -3,7 +3,7 @@
 use std::{
     ops::Range,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 
 use super::{
     index_file::IndexEntry,
+    room::DiskReservation,
     segment::{Extent, MAX_EXTENT_BYTES, Segment, SegmentPin, Verification},
 };
 use crate::{CacheKey, ObjectVersion, VersionId};
@@ -26,8 +27,10 @@ const MAX_FILL_DISTANCE_BYTES: u64 = 8 << 20;
 const OBJECT_METADATA_BYTES: u64 = 384;
 pub(super) const EXTENT_METADATA_BYTES: u64 = 96;
 
+#[derive(getset::CopyGetters)]
 pub struct DiskObject {
     pub(super) key: CacheKey,
+    #[getset(get_copy = "pub")]
     id: VersionId,
     /// Whether the object is listed in index files.
     pub(super) is_persistent: bool,
@@ -91,6 +94,8 @@ pub(super) struct FillProgress {
     pub(super) demand: AtomicWaker,
     /// The lease that has adopted the fill, or 0.
     pub(super) lease_id: AtomicUsize,
+    /// Set for a prefetch.
+    pub(super) reservation: OnceLock<DiskReservation>,
 }
 
 impl DiskObject {
@@ -112,10 +117,6 @@ impl DiskObject {
             state: RwLock::new(state),
             fill_progressed: Notify::new(),
         }
-    }
-
-    pub fn id(&self) -> VersionId {
-        self.id
     }
 
     pub fn version(&self) -> ObjectVersion {
@@ -141,6 +142,17 @@ impl DiskObject {
     pub(super) fn is_empty(&self) -> bool {
         let state = self.state.read();
         state.extents.is_empty() && state.fills.is_empty() && state.leases.is_empty()
+    }
+
+    pub(super) fn has_fills(&self) -> bool {
+        !self.state.read().fills.is_empty()
+    }
+
+    /// Adds the extents of `part`, moved by `offset`, after all others.
+    pub(super) fn append(&self, part: &Self, offset: u64) {
+        let mut extents = part.state.read().extents.clone();
+        extents.iter_mut().for_each(|extent| extent.span.start += offset);
+        self.state.write().extents.extend(extents);
     }
 
     pub(super) fn extent_at(&self, offset: u64) -> Option<Extent> {

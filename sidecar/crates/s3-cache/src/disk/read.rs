@@ -22,7 +22,7 @@ use super::{
     segment::{Extent, SegmentPin, Verification},
     store::DiskStore,
 };
-use crate::{StoreError, metrics::EvictionReason};
+use crate::{Result, StoreError, metrics::EvictionReason};
 
 /// How long a verification holds for bytes in the page cache. The kernel may have reloaded them in between.
 const VERIFICATION_TTL_MS: u64 = 300_000;
@@ -34,16 +34,19 @@ const RECHECK_INTERVAL_MS: u64 = 1_000;
 const LAST_RESORT_IO_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A read in progress.
+#[derive(getset::CopyGetters)]
 pub struct DiskRead {
     store: Arc<DiskStore>,
     object: Arc<DiskObject>,
     remaining: Range<u64>,
     can_resume: bool,
     io_timeout: Duration,
+    /// Shortens the wait for a fill's next bytes.
+    stall_timeout: Duration,
     _pins: Vec<SegmentPin>,
     /// The extent that is being read, and when it was last checked.
     current: Option<(Extent, u64)>,
-    pending: Option<BoxFuture<'static, Result<WaitOutcome, StoreError>>>,
+    pending: Option<BoxFuture<'static, Result<WaitOutcome>>>,
     /// Set once bytes were missing from the page cache. The kernel then reads ahead, so the presence of later
     /// bytes no longer shows that they have stayed in memory.
     is_cold: bool,
@@ -51,6 +54,7 @@ pub struct DiskRead {
     /// Total time spent waiting for another client, whose response this read follows.
     stall_time: Duration,
     /// Whether the read relies on bytes that were not stored when it started.
+    #[getset(get_copy = "pub")]
     needs_fill: bool,
     /// Whether the read has no other source, and so waits for a fill that has stopped.
     is_patient: bool,
@@ -89,16 +93,14 @@ impl DiskRead {
         range: Range<u64>,
         is_patient: bool,
     ) -> Self {
+        let min_timeout = if is_patient { LAST_RESORT_IO_TIMEOUT } else { Duration::ZERO };
         Self {
             store: Arc::clone(store),
             object,
             remaining: range,
             can_resume: true,
-            io_timeout: store.io_timeout().max(if is_patient {
-                LAST_RESORT_IO_TIMEOUT
-            } else {
-                Duration::ZERO
-            }),
+            io_timeout: store.io_timeout().max(min_timeout),
+            stall_timeout: Duration::MAX,
             _pins: Vec::new(),
             current: None,
             pending: None,
@@ -112,14 +114,15 @@ impl DiskRead {
         }
     }
 
-    /// Returns `true` if the read relies on another response, which is still being stored.
-    pub fn needs_fill(&self) -> bool {
-        self.needs_fill
-    }
-
     /// Marks a read of bytes that were downloaded for it, so that they do not count as used.
     pub fn without_counting_hits(mut self) -> Self {
         self.is_own_download = true;
+        self
+    }
+
+    /// Fails once a fill that the read follows has stalled for this long.
+    pub fn with_stall_timeout(mut self, limit: Duration) -> Self {
+        self.stall_timeout = limit;
         self
     }
 
@@ -144,7 +147,7 @@ impl DiskRead {
     }
 
     /// Reads all remaining bytes into `buffer`, which must have exactly their length.
-    pub async fn read_all(&mut self, mut buffer: &mut [u8]) -> Result<(), StoreError> {
+    pub async fn read_all(&mut self, mut buffer: &mut [u8]) -> Result<()> {
         if let Some(extent) = self.object.extent_at(self.remaining.start)
             && self.remaining.end <= extent.span.end()
             && verification_age_ms(&extent, self.started_at_ms).is_some_and(|age| age < VERIFICATION_TTL_MS)
@@ -168,7 +171,7 @@ impl DiskRead {
 
     /// Waits until the first bytes can be read. If the caller cannot resume the body from another source, this
     /// checks all bytes, so that damage is found before the response starts.
-    pub async fn prepare(&mut self) -> Result<(), StoreError> {
+    pub async fn prepare(&mut self) -> Result<()> {
         let range = self.remaining.clone();
         while !self.can_resume && !self.remaining.is_empty() {
             poll_fn(|context| self.poll_ready(context)).await?;
@@ -183,11 +186,7 @@ impl DiskRead {
     }
 
     /// Copies the next bytes into `buffer`. Returns 0 at the end of the range.
-    pub fn poll_read(
-        &mut self,
-        context: &mut Context<'_>,
-        buffer: &mut [u8],
-    ) -> Poll<Result<usize, StoreError>> {
+    pub fn poll_read(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize>> {
         ready!(self.poll_ready(context))?;
         let Some((extent, _)) = &self.current else { return Poll::Ready(Ok(0)) };
         let (position, length) = self.position_in(extent);
@@ -201,7 +200,7 @@ impl DiskRead {
 
     /// Sends the next bytes to a non-blocking socket without copying them. [`Self::poll_ready`] must have
     /// succeeded. The outer error is the socket's, and the inner error is the disk's.
-    pub fn send_to(&mut self, socket: impl AsFd) -> io::Result<Result<usize, StoreError>> {
+    pub fn send_to(&mut self, socket: impl AsFd) -> io::Result<Result<usize>> {
         let Some((extent, _)) = &self.current else { return Ok(Err(StoreError::Missing)) };
         let (mut position, length) = self.position_in(extent);
         match rustix::fs::sendfile(socket, &extent.segment.file, Some(&mut position), length) {
@@ -232,7 +231,7 @@ impl DiskRead {
     }
 
     /// Ready once the next bytes, if there are any, can be read without waiting for the disk.
-    pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StoreError>> {
+    pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         while !self.remaining.is_empty() {
             if let Some(pending) = &mut self.pending {
                 let outcome = ready!(pending.poll_unpin(context));
@@ -298,7 +297,7 @@ impl DiskRead {
     /// most half of this read's duration.
     fn fill_wait_limit(&self, now_ms: u64) -> Duration {
         let allowance = self.io_timeout + Duration::from_millis(now_ms - self.started_at_ms) / 2;
-        allowance.saturating_sub(self.stall_time).min(self.io_timeout)
+        allowance.saturating_sub(self.stall_time).min(self.io_timeout).min(self.stall_timeout)
     }
 
     /// Returns the position of the next byte in the segment, and how many bytes to read from there.
@@ -309,6 +308,7 @@ impl DiskRead {
 
     fn advance(&mut self, count: usize) {
         self.remaining.start += count as u64;
+        self.current.iter().for_each(|(extent, _)| extent.segment.claim_prefetched(count as u64));
         match (self.is_own_download, self.is_following_fill) {
             (true, _) => {}
             // Sharing a download does not show that its bytes will be needed again.
@@ -351,7 +351,7 @@ async fn verify(
     object: Arc<DiskObject>,
     extent: Extent,
     limit: Duration,
-) -> Result<WaitOutcome, StoreError> {
+) -> Result<WaitOutcome> {
     let started_at = Instant::now();
     let Extent { span, segment, .. } = extent.clone();
     let checked = store.run_blocking(move || {
@@ -401,7 +401,7 @@ async fn wait_for_fill(
     offset: u64,
     limit: Duration,
     is_patient: bool,
-) -> Result<WaitOutcome, StoreError> {
+) -> Result<WaitOutcome> {
     let mut progressed = pin!(object.fill_progressed.notified());
     progressed.as_mut().enable();
     // Look for the fill and its queued bytes first, because it adds the extent before it moves on.

@@ -37,6 +37,8 @@ pub(super) struct Segment {
     bytes_since_renewal: AtomicU64,
     /// The bytes that were read since the eviction policy last reset this count.
     pub(super) read_bytes: AtomicU64,
+    /// The bytes that prefetches have stored, less all bytes that were read since.
+    pub(super) unread_prefetched_bytes: AtomicU64,
     /// Number of reads that need this segment, or [`EVICTED`].
     pin_count: AtomicU32,
     /// The file's [`stamp`] after the last known modification.
@@ -89,6 +91,7 @@ impl Segment {
             bytes_since_renewal: AtomicU64::new(0),
             last_used_ms: AtomicU64::new(last_used_ms),
             read_bytes: AtomicU64::new(0),
+            unread_prefetched_bytes: AtomicU64::new(0),
             pin_count: AtomicU32::new(0),
             epoch: AtomicU32::new(0),
             stamp_lock: Mutex::new(()),
@@ -130,9 +133,7 @@ impl Segment {
 
     fn refresh_epoch_while_locked(&self) -> io::Result<u32> {
         let metadata = self.file.metadata()?;
-        if metadata.nlink() == 0 {
-            return Err(io::ErrorKind::NotFound.into());
-        }
+        (metadata.nlink() != 0).ok_or(io::ErrorKind::NotFound)?;
         if stamp(&metadata) != self.known_stamp.load(SeqCst) {
             self.void_verifications();
             self.known_stamp.store(stamp(&metadata), SeqCst);
@@ -167,6 +168,11 @@ impl Segment {
             self.bytes_since_renewal.store(0, Relaxed);
             self.last_used_ms.fetch_max(now_ms, Relaxed);
         }
+    }
+
+    pub(super) fn claim_prefetched(&self, count: u64) {
+        let subtract = |unread: u64| (unread > 0).then(|| unread.saturating_sub(count));
+        let _ = self.unread_prefetched_bytes.try_update(Relaxed, Relaxed, subtract);
     }
 
     /// Protects the segment from eviction. Returns `None` if it is too late for that.

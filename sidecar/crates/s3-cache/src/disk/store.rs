@@ -22,10 +22,11 @@ use super::{
     location::DiskSettings,
     object::{DiskObject, FillProgress},
     pacing::PauseBudget,
+    room::DiskRoom,
     segment::Segment,
 };
 use crate::{
-    CacheKey, CacheStoreMetrics, ObjectVersion, StoreError,
+    CacheKey, CacheStoreMetrics, ObjectVersion, Result, StoreError,
     breaker::CircuitBreaker,
     metrics::{AbandonReason, EvictionReason, StoreStats},
 };
@@ -76,6 +77,7 @@ pub(super) struct DiskStore {
     pub(super) queued_bytes: AtomicU64,
     /// The bytes that were downloaded ahead of their clients, and cannot be evicted until those have read them.
     pub(super) unread_bytes: AtomicU64,
+    pub(super) room: Arc<DiskRoom>,
     pause_budget: Mutex<PauseBudget>,
     /// When the writer thread last finished a step, per [`Self::now_ms`].
     pub(super) writer_heartbeat_ms: AtomicU64,
@@ -109,6 +111,7 @@ impl DiskStore {
             fill_memory_in_use: AtomicU64::new(0),
             queued_bytes: AtomicU64::new(0),
             unread_bytes: AtomicU64::new(0),
+            room: Arc::default(),
             pause_budget: Mutex::default(),
             writer_heartbeat_ms: AtomicU64::new(0),
             stats: metrics.stats_for(name.clone()),
@@ -160,7 +163,7 @@ impl DiskStore {
     pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         task: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, StoreError> {
+    ) -> Result<T> {
         let permit = Arc::clone(&self.read_permits).acquire_owned().await.map_err(|_| StoreError::Closed)?;
         let finished = self.runtime.spawn_blocking(move || {
             // The thread holds the permit, so that a hung disk cannot accumulate threads.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    io, mem,
+    io, iter, mem,
     ops::Range,
     sync::{
         Arc, Weak,
@@ -26,7 +26,7 @@ use super::{
     store::{DiskStore, FillRegistration},
 };
 use crate::{
-    StoreError,
+    Result, StoreError,
     metrics::{AbandonReason, EvictionReason},
 };
 
@@ -57,7 +57,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(30);
 pub(super) enum Command {
     Write(Chunk),
     /// Checks that the directory is writable.
-    Probe(oneshot::Sender<Result<(), StoreError>>),
+    Probe(oneshot::Sender<Result<()>>),
     Flush(oneshot::Sender<()>),
 }
 
@@ -273,6 +273,7 @@ impl Writer {
             }
             offset = gap.end;
         }
+        self.publish_room();
         self.store.queued_bytes.fetch_sub(chunk.bytes.len() as u64, Relaxed);
         progress.written.store(end, Relaxed);
         object.fill_progressed.notify_waiters();
@@ -284,9 +285,7 @@ impl Writer {
         start: u64,
         bytes: &[u8],
     ) -> Result<(), AbandonReason> {
-        if !self.store.write_breaker.is_closed() {
-            return Err(AbandonReason::StoreDown);
-        }
+        self.store.write_breaker.is_closed().ok_or(AbandonReason::StoreDown)?;
         let mut result = self.append(fill, start, bytes);
         if let Err(error) = &result {
             // The free space says nothing about quotas, so a write can fail despite `make_room`.
@@ -445,6 +444,17 @@ impl Writer {
         Ok(true)
     }
 
+    /// Tells prefetches how much they may store. Where the file system is the limit, that is at least half of its room.
+    fn publish_room(&mut self) {
+        let unused = self.store.settings.load().capacity.saturating_sub(self.disk_bytes());
+        let room = self.slot().and_then(LockedSlot::disk_space).ok().and_then(|space| {
+            let stored = self.disk_bytes();
+            iter::successors(Some(unused), |bytes| (*bytes > 0).then_some(bytes / 2))
+                .find(|bytes| self.free_space.has_room(space, stored, *bytes))
+        });
+        self.store.room.free_bytes.store(room.unwrap_or(0), Relaxed);
+    }
+
     /// Returns why the file system has no room for `needed` more bytes, if it has none.
     fn lack_of_space(&mut self, needed: u64) -> io::Result<Option<io::Error>> {
         let space = self.slot()?.disk_space()?;
@@ -521,6 +531,7 @@ impl Writer {
         // Give space back if other programs have filled the disk or the capacity was lowered. A lack of space
         // is reported by the next write.
         let _ = self.make_room(0);
+        self.publish_room();
         let metadata_bytes = self.active.as_ref().map_or(0, |active| active.metadata_bytes);
         if self.index_saved_at.elapsed().as_secs() >= metadata_bytes / SAVED_METADATA_BYTES_PER_SECOND {
             self.save_index();

@@ -44,11 +44,8 @@ pub(super) fn check_zones(
     };
     if listener.backends.iter().copied().flatten().all(lacks_zone) {
         let fields = [("trafficDistribution", distribution == TrafficDistribution::PreferSameZone)];
-        scope.report_unused(
-            &fields,
-            "on addresses and dns backends, which have no zone",
-            "use a service backend",
-        );
+        let condition = "on addresses and dns backends, which have no zone";
+        scope.report_unused(&fields, condition, "use a service backend");
     }
 }
 

@@ -25,6 +25,9 @@ pub(super) fn check_cache(listener: &HttpListener, scope: &mut FieldScope<'_>) {
         let fields = [("immutable", !settings.immutable.is_empty())];
         scope.report_unused(&fields, "without revalidateAfter", "set revalidateAfter");
     }
+    if cache.group.is_none() {
+        scope.report_unused(&[("zones", settings.zones.is_some())], "without group", "add a group");
+    }
     if settings.timeout.as_std().is_zero() {
         scope
             .field("timeout")
@@ -65,11 +68,8 @@ fn check_without_bucket(cache: &Cache, scope: &mut FieldScope<'_>) {
 fn check_bucket(cache: &Cache, endpoint: &HttpUrl, scope: &mut FieldScope<'_>) {
     let settings = &cache.settings;
     if !endpoint.is_secure() {
-        scope.report_unused(
-            &[("caFile", cache.ca_file.is_some())],
-            "with an http endpoint",
-            "use an https URL",
-        );
+        let fields = [("caFile", cache.ca_file.is_some())];
+        scope.report_unused(&fields, "with an http endpoint", "use an https URL");
     }
     if endpoint.host().trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
         let fields = [("addressing", settings.addressing == AddressingStyle::VirtualHost)];

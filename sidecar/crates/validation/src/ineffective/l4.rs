@@ -23,11 +23,8 @@ pub(super) fn check_tcp(listener: &TcpListener, scope: &mut FieldScope<'_>) {
     }
     if listener.address.ip().is_none() && !settings.proxy_protocol.accept {
         let fields = [("balance", settings.balance == L4BalanceAlgorithm::SourceHash)];
-        scope.report_unused(
-            &fields,
-            "on a Unix socket, whose clients have no address",
-            "listen on an IP address",
-        );
+        let condition = "on a Unix socket, whose clients have no address";
+        scope.report_unused(&fields, condition, "listen on an IP address");
     }
     if let Some(tls) = listener.tls.as_ref().filter(|tls| tls.plain_text == PlainTextPolicy::Allow) {
         let tls = &tls.settings.settings;
@@ -88,19 +85,13 @@ fn check_timers(settings: &TcpSettings, scope: &mut FieldScope<'_>) {
             ("keepAlive", *keep_alive != defaults && keep_alive.after >= timeouts.idle),
             ("rebalance", rebalance.is_some_and(|rebalance| rebalance.quiet >= timeouts.idle)),
         ];
-        scope.report_unused(
-            &fields,
-            "because timeouts.idle closes a quiet connection first",
-            "raise timeouts.idle",
-        );
+        let condition = "because timeouts.idle closes a quiet connection first";
+        scope.report_unused(&fields, condition, "raise timeouts.idle");
     }
     // Linux ignores TCP_KEEPCNT on a socket that has TCP_USER_TIMEOUT.
     let fields = [("keepAlive.probes", timeouts.user.is_some() && keep_alive.probes != defaults.probes)];
-    scope.report_unused(
-        &fields,
-        "with timeouts.user, which decides when a peer is dead",
-        "unset timeouts.user",
-    );
+    let condition = "with timeouts.user, which decides when a peer is dead";
+    scope.report_unused(&fields, condition, "unset timeouts.user");
 }
 
 fn check_access_log(log: Option<&ConnectionLog>, scope: &mut FieldScope<'_>) {

@@ -4,6 +4,7 @@ use crds::{
     config::{HttpMethod, MeshAccess, MeshRequestMatch, MeshRulePort, PathMatchType},
     settings::MeshAllowRule,
 };
+use itertools::Itertools;
 
 use crate::field_scope::FieldScope;
 
@@ -76,11 +77,11 @@ fn covers_restriction<T: PartialEq>(wide: &[T], narrow: &[T]) -> bool {
 
 fn check_networks(rule: &MeshAllowRule, scope: &mut FieldScope<'_>) {
     if !rule.from.is_empty() && !rule.networks.is_empty() {
-        let from = join(&rule.from);
+        let from = rule.from.iter().join(", ");
         let message = format!(
             "from and networks add up: the rule admits {from} from any address, and also every caller in {}, \
              including any pod there, with or without a sidecar, in plaintext",
-            join(&rule.networks)
+            rule.networks.iter().join(", ")
         );
         scope.report(
             message,
@@ -95,10 +96,6 @@ fn check_networks(rule: &MeshAllowRule, scope: &mut FieldScope<'_>) {
             "narrow it, write from: [\"*/*\"] for all meshed callers, or list the public ports in open",
         );
     }
-}
-
-fn join(items: &[impl ToString]) -> String {
-    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn check_request(request: &MeshRequestMatch, scope: &mut FieldScope<'_>) {

@@ -36,11 +36,8 @@ pub(super) fn check_compatibility(oidc: &Oidc, has_basic: bool, scope: &mut Fiel
             "basicRequest or basicResponse",
         ),
     ] {
-        scope.report_unused(
-            &[(field, is_unused)],
-            &format!("without {required}"),
-            &format!("set {required}"),
-        );
+        let fields = [(field, is_unused)];
+        scope.report_unused(&fields, &format!("without {required}"), &format!("set {required}"));
     }
     check_provider(&proxy.provider, &mut scope.field("provider"));
 }

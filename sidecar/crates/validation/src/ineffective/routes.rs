@@ -133,11 +133,8 @@ fn check_split(route: &HttpRoute, scope: &mut FieldScope<'_>) {
         let mut scope = scope.list_item("backendRefs", index);
         if !has_baseline {
             let remedy = "send some requests to a site that is not a canary";
-            scope.report_unused(
-                &[("canary", backend.canary)],
-                "without a stable site to compare with",
-                remedy,
-            );
+            let fields = [("canary", backend.canary)];
+            scope.report_unused(&fields, "without a stable site to compare with", remedy);
         }
         if backend.port.is_none() && backend.namespace.is_some() {
             scope.field("namespace").report("has no effect on a site", "remove it");
@@ -153,11 +150,8 @@ fn check_forwarding(listener: &HttpListener, route: &HttpRoute, scope: &mut Fiel
             ("retry", route.retry.is_some()),
             ("sessionPersistence", route.session_persistence.is_some()),
         ];
-        return scope.report_unused(
-            &fields,
-            "on a redirect, which reaches no backend",
-            "remove the redirect",
-        );
+        let condition = "on a redirect, which reaches no backend";
+        return scope.report_unused(&fields, condition, "remove the redirect");
     }
     if let Some(retry) = &route.retry {
         check_retry(retry, &listener.settings.retries.policy, &mut scope.field("retry"));

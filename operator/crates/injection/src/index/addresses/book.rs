@@ -9,6 +9,7 @@ use std::{
 };
 
 use crds::{config::MeshProtocol, mesh::lookup::LookupKey};
+use itertools::Itertools;
 
 use super::{
     changes::AddressChange,
@@ -99,10 +100,7 @@ impl AddressBook {
     /// Returns the Services that have this IP or node port, sorted by namespace and name.
     pub fn services_at(&self, address: &LookupKey) -> Vec<(&ObjectKey, &ServiceInfo)> {
         let keys = self.services_by_address.get(address).iter();
-        let mut services: Vec<_> =
-            keys.filter_map(|key| Some((key, self.services.get(key)?.info.as_deref()?))).collect();
-        services.sort_by_key(|(key, _)| *key);
-        services
+        keys.sorted().filter_map(|key| Some((key, self.services.get(key)?.info.as_deref()?))).collect()
     }
 
     pub fn listings(&self, ip: IpAddr) -> impl Iterator<Item = Listing<'_>> {

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::{
-    Metadata, NamespaceResourceScope, Resource, apimachinery::pkg::apis::meta::v1::ObjectMeta,
-};
-use kube::core::DeserializeGuard;
+use kube::{CustomResource, core::DeserializeGuard};
 use serde::{Deserialize, Serialize};
 
 use super::{RouteKind, object::GATEWAY_API_GROUP};
@@ -18,15 +15,11 @@ pub struct ReferenceGrantInfo {
     services: BTreeSet<Option<String>>,
 }
 
-/// A ReferenceGrant as returned by the API server.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct GrantObject {
-    metadata: ObjectMeta,
-    spec: GrantSpec,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct GrantSpec {
+/// The spec of a ReferenceGrant. The API server returns it in a [`GrantObject`].
+#[derive(Debug, Clone, Serialize, Deserialize, CustomResource)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1beta1", kind = "ReferenceGrant", namespaced)]
+#[kube(root = "GrantObject", schema = "disabled")]
+pub struct GrantSpec {
     from: Vec<GrantEntry>,
     to: Vec<GrantEntry>,
 }
@@ -49,7 +42,7 @@ impl ReferenceGrantInfo {
         let is_service = |to: &GrantEntry| ["", "core"].contains(&&*to.group) && to.kind == "Service";
         let services: BTreeSet<Option<String>> =
             to.into_iter().filter(is_service).map(|to| to.name).collect();
-        let kinds = [RouteKind::Http, RouteKind::Grpc].map(RouteKind::as_str);
+        let kinds = RouteKind::ALL.map(RouteKind::name);
         let is_route = |from: &GrantEntry| from.group == GATEWAY_API_GROUP && kinds.contains(&&*from.kind);
         let namespaces = from.into_iter().filter(is_route).filter_map(|from| from.namespace);
         let client_namespaces: BTreeSet<String> = namespaces.collect();
@@ -61,26 +54,5 @@ impl ReferenceGrantInfo {
     pub(in crate::index) fn allows(&self, namespace: &str, service: Option<&str>) -> bool {
         self.client_namespaces.contains(namespace)
             && self.services.iter().any(|granted| granted.is_none() || granted.as_deref() == service)
-    }
-}
-
-impl Resource for GrantObject {
-    const API_VERSION: &str = "gateway.networking.k8s.io/v1beta1";
-    const GROUP: &str = GATEWAY_API_GROUP;
-    const KIND: &str = "ReferenceGrant";
-    const VERSION: &str = "v1beta1";
-    const URL_PATH_SEGMENT: &str = "referencegrants";
-    type Scope = NamespaceResourceScope;
-}
-
-impl Metadata for GrantObject {
-    type Ty = ObjectMeta;
-
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
     }
 }

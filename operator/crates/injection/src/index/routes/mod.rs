@@ -22,15 +22,16 @@ use super::{cache::ObjectKey, objects::ServicePortInfo};
 pub const CONTROLLER_NAME: &str = "sidecar.io/operator";
 
 /// The kind of a route. If both kinds attach to the same Service port, GRPCRoutes take precedence.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[crds::apply(crds::named_enum!)]
+#[derive(Hash, PartialOrd, Ord)]
 pub enum RouteKind {
-    Http,
-    Grpc,
+    Http = "HTTPRoute",
+    Grpc = "GRPCRoute",
 }
 
 /// Identifies a route in the index.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
-#[display("{} {key}", kind.as_str())]
+#[display("{} {key}", kind.name())]
 pub struct RouteId {
     pub kind: RouteKind,
     pub key: ObjectKey,
@@ -51,20 +52,19 @@ pub struct RouteInfo {
 }
 
 /// A reference to the object that a route attaches to.
+#[serde_inline_default::serde_inline_default]
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ParentRef {
-    #[serde(default = "default_parent_group")]
+    #[serde_inline_default(GATEWAY_API_GROUP.to_owned())]
     pub group: String,
-    #[serde(default = "default_parent_kind")]
+    #[serde_inline_default("Gateway".to_owned())]
     pub kind: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     pub name: String,
     /// The port name, if the parent is a Service.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub section_name: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
 }
 
@@ -76,15 +76,6 @@ pub struct ParentStatus {
     pub controller_name: String,
     #[serde(default)]
     pub conditions: Vec<Condition>,
-}
-
-impl RouteKind {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Http => "HTTPRoute",
-            Self::Grpc => "GRPCRoute",
-        }
-    }
 }
 
 impl ParentRef {
@@ -154,12 +145,4 @@ impl RouteInfo {
     pub(super) fn has_same_spec(&self, other: &Self) -> bool {
         (self.created_at, &self.parents, &self.rules) == (other.created_at, &other.parents, &other.rules)
     }
-}
-
-fn default_parent_group() -> String {
-    GATEWAY_API_GROUP.to_owned()
-}
-
-fn default_parent_kind() -> String {
-    "Gateway".to_owned()
 }

@@ -40,7 +40,7 @@ pub(super) fn parse(retry: &Value, matches: &[RouteMatch]) -> (Option<RetryPolic
 fn matched_methods(matches: &[RouteMatch]) -> Option<Vec<String>> {
     let methods = matches
         .iter()
-        .map(|route_match| Some(route_match.method?.as_str()))
+        .map(|route_match| Some(route_match.method?.name()))
         .collect::<Option<BTreeSet<_>>>()?;
     (!methods.is_empty()).then(|| methods.into_iter().map(str::to_owned).collect())
 }

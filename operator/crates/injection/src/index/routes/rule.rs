@@ -5,8 +5,9 @@
 
 use std::collections::HashSet;
 
-use crds::config::{
-    FieldMatch, FieldMatchType, HttpRoute, PathMatch, PathMatchType, RouteFilter, RouteMatch,
+use crds::{
+    config::{FieldMatch, FieldMatchType, HttpRoute, PathMatch, PathMatchType, RouteFilter, RouteMatch},
+    schema_check::array_elements,
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -31,17 +32,18 @@ pub struct RouteRule {
 }
 
 /// A backend of a rule. Only Services are supported.
+#[serde_inline_default::serde_inline_default]
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackendRef {
     #[serde(default)]
     pub group: String,
-    #[serde(default = "default_backend_kind")]
+    #[serde_inline_default("Service".to_owned())]
     pub kind: String,
     pub namespace: Option<String>,
     pub name: String,
     pub port: Option<u16>,
-    #[serde(default = "default_weight")]
+    #[serde_inline_default(1)]
     pub weight: u32,
     /// Filters that apply only to requests sent to this backend.
     #[serde(skip)]
@@ -65,7 +67,7 @@ impl RouteRule {
     /// Parses a rule. Fails only if its matches are invalid, because then it is unknown which requests the
     /// rule applies to.
     pub fn parse(rule: &Value, is_grpc: bool) -> Result<Self, String> {
-        let matches = array_items(rule, "matches")
+        let matches = array_elements(&rule["matches"])
             .map(|raw_match| if is_grpc { parse_grpc_match(raw_match) } else { parse_http_match(raw_match) });
         let matches = matches.collect::<Result<Vec<RouteMatch>, String>>()?;
         matches.iter().try_for_each(validate_match)?;
@@ -79,7 +81,7 @@ impl RouteRule {
         let mut parsed =
             Self { route, backends: Vec::new(), mirrors: Vec::new(), unsupported_reason: None, warnings };
         let backends =
-            array_items(rule, "backendRefs").map(from_json).collect::<Result<Vec<BackendRef>, String>>();
+            array_elements(&rule["backendRefs"]).map(from_json).collect::<Result<Vec<BackendRef>, String>>();
         let added = backends.map(|backends| parsed.backends = backends);
         parsed.unsupported_reason = added.and(parsed.add_filters_and_timeouts(rule)).err();
         if parsed.unsupported_reason.is_none() {
@@ -101,7 +103,7 @@ impl RouteRule {
 
     /// Adds the filters of each backend. Unsupported filters affect only the requests of their backend.
     fn add_backend_filters(&mut self, rule: &Value) {
-        for (backend, value) in self.backends.iter_mut().zip(array_items(rule, "backendRefs")) {
+        for (backend, value) in self.backends.iter_mut().zip(array_elements(&rule["backendRefs"])) {
             match parse_filters(value, &self.route) {
                 Ok((filters, mirrors)) => {
                     backend.filters = filters;
@@ -122,7 +124,7 @@ impl RouteRule {
 fn parse_filters(owner: &Value, route: &HttpRoute) -> Result<(Vec<RouteFilter>, Vec<BackendRef>), String> {
     let mut filters = Vec::new();
     let mut mirrors = Vec::new();
-    for value in array_items(owner, "filters") {
+    for value in array_elements(&owner["filters"]) {
         let kind = value.get("type").and_then(Value::as_str).unwrap_or_default();
         let mut filter: RouteFilter = from_json(value)
             .map_err(|_| format!("the filter {kind} is not supported, or has unsupported settings"))?;
@@ -182,7 +184,7 @@ fn parse_grpc_match(value: &Value) -> Result<RouteMatch, String> {
         }
     };
     let mut headers =
-        array_items(value, "headers").map(from_json).collect::<Result<Vec<FieldMatch>, String>>()?;
+        array_elements(&value["headers"]).map(from_json).collect::<Result<Vec<FieldMatch>, String>>()?;
     dedup_header_matches(&mut headers);
     Ok(RouteMatch { path, grpc_method, headers, ..RouteMatch::default() })
 }
@@ -203,20 +205,8 @@ fn normalize_empty_paths(filter: &mut RouteFilter) {
     }
 }
 
-fn array_items<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
-    value.get(field).and_then(Value::as_array).into_iter().flatten()
-}
-
 fn from_json<T: DeserializeOwned>(value: &Value) -> Result<T, String> {
     T::deserialize(value).map_err(|error| error.to_string())
-}
-
-fn default_backend_kind() -> String {
-    "Service".to_owned()
-}
-
-fn default_weight() -> u32 {
-    1
 }
 
 #[cfg(test)]

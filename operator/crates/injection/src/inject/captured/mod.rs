@@ -96,7 +96,8 @@ pub struct BypassedHostname {
 }
 
 /// The reason why a hostname's traffic cannot be routed through a pod's sidecar.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[crds::apply(crds::named_enum!)]
+#[derive(Serialize, Deserialize)]
 pub enum SkipReason {
     PortInUse,
     OwnService,
@@ -109,23 +110,6 @@ pub enum SkipReason {
     UnsupportedProtocol,
     /// The Service could not be looked up, for example without access to a cluster.
     Unknown,
-}
-
-impl SkipReason {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::PortInUse => "PortInUse",
-            Self::OwnService => "OwnService",
-            Self::HostsFile => "HostsFile",
-            Self::NotNative => "NotNative",
-            Self::PrivilegedPort => "PrivilegedPort",
-            Self::ServiceNotFound => "ServiceNotFound",
-            Self::PortNotFound => "PortNotFound",
-            Self::TooManyPorts => "TooManyPorts",
-            Self::UnsupportedProtocol => "UnsupportedProtocol",
-            Self::Unknown => "Unknown",
-        }
-    }
 }
 
 /// Returns `true` if some pods of the policy may need redirect rules.

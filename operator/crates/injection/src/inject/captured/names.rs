@@ -22,35 +22,45 @@ use crate::inject::{
 const MAX_PORTS_PER_NAME: usize = 64;
 
 /// A Service or hostname whose traffic a policy routes through the sidecar.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, derive_ctor::ctor)]
 pub struct CapturedHost<'a> {
     /// The short form that clients use, such as `backend` or `backend.data`.
     pub short_name: String,
     /// Name and namespace of the Service, or `None` for a plain hostname.
+    #[ctor(default)]
     pub service: Option<(&'a str, &'a str)>,
     pub(super) loopback_address: Ipv4Addr,
     /// All hostnames that the hosts file maps to the address. Reverse lookups return the first, which
     /// Kerberos relies on.
     pub(super) aliases: Vec<String>,
+    #[ctor(default)]
     pub ports: Vec<(u16, Transport)>,
     /// The Service's cluster IPs. Empty for headless Services and plain hostnames.
+    #[ctor(default)]
     pub cluster_ips: Vec<IpAddr>,
     /// Whether this is an ExternalName Service, which need not list its ports.
+    #[ctor(default)]
     is_external_name: bool,
     /// Whether the Service has an IPv6 address. The injected hosts file entry is IPv4-only, so IPv6-only
     /// clients resolve the Service through DNS and bypass the sidecar.
+    #[ctor(default)]
     pub has_ipv6: bool,
     /// The reason, if any, why this hostname cannot be routed through the sidecar in any pod.
+    #[ctor(default)]
     pub(super) skip_reason: Option<(SkipReason, String)>,
     /// Whether the sidecar originates TLS for this hostname. If so, bypassing the sidecar would send
     /// plaintext.
+    #[ctor(default)]
     pub(super) uses_tls: bool,
     /// The target ports of a headless Service, except those that are also Service ports or that the policy
     /// names. They do not count toward the limit on ports.
+    #[ctor(default)]
     extra_target_ports: Vec<(u16, Transport)>,
     /// Whether this is a headless Service with a named target port that is not resolved yet.
+    #[ctor(default)]
     pub(super) has_unresolved_port: bool,
     /// Whether the Service has an SCTP port, which the sidecar cannot forward.
+    #[ctor(default)]
     pub(super) has_sctp: bool,
 }
 
@@ -92,7 +102,7 @@ pub(crate) fn hostnames_for_template_hash(spec: &SidecarPolicySpec) -> Vec<Strin
             CapturedName::Service(ServiceReference { name, namespace, .. }) => {
                 format!("{name}.{}", namespace.as_deref().unwrap_or_default())
             }
-            CapturedName::Hostname(name, port) => format!("{name}:{port}/{}", listener.transport.as_str()),
+            CapturedName::Hostname(name, port) => format!("{name}:{port}/{}", listener.transport.name()),
         };
         if !entries.contains(&name) {
             entries.push(name);
@@ -174,7 +184,7 @@ pub(super) fn captured_hosts<'a>(
                 if is_captured_service_alias(hostname, spec, namespace, domain) => {}
             CapturedName::Hostname(hostname, port) => {
                 let index = names.iter().position(|name| name.aliases == [hostname]).unwrap_or_else(|| {
-                    names.push(CapturedHost::new(hostname.to_owned(), vec![hostname.to_owned()], address));
+                    names.push(CapturedHost::new(hostname.to_owned(), address, vec![hostname.to_owned()]));
                     names.len() - 1
                 });
                 names[index].add_port(port, listener.transport);
@@ -292,25 +302,7 @@ impl<'a> CapturedHost<'a> {
             format!("{name}.{service_namespace}")
         };
         let aliases = service_aliases(name, service_namespace, namespace, domain);
-        Self { service: Some((name, service_namespace)), ..Self::new(short_name, aliases, address) }
-    }
-
-    fn new(short_name: String, aliases: Vec<String>, address: Ipv4Addr) -> Self {
-        Self {
-            short_name,
-            service: None,
-            loopback_address: address,
-            aliases,
-            ports: Vec::new(),
-            cluster_ips: Vec::new(),
-            is_external_name: false,
-            has_ipv6: false,
-            skip_reason: None,
-            uses_tls: false,
-            extra_target_ports: Vec::new(),
-            has_unresolved_port: false,
-            has_sctp: false,
-        }
+        Self { service: Some((name, service_namespace)), ..Self::new(short_name, address, aliases) }
     }
 
     fn add_service_ports(&mut self, service: &ServiceInfo, targets: &TargetPorts<'_>) {

@@ -8,6 +8,7 @@ use crds::{
     names::{ADMIN_PORT, MESH_REDIRECT_PORT},
     policy::MeshSpec,
 };
+use itertools::Itertools;
 
 use crate::inject::{
     InjectRequest,
@@ -54,9 +55,7 @@ pub fn select_services(
 }
 
 fn sorted_services(services: &dyn ServiceInfoSource, namespace: &str) -> Vec<(String, Arc<ServiceInfo>)> {
-    let mut listed = services.list_in_namespace(namespace);
-    listed.sort_by(|(a, _), (b, _)| a.cmp(b));
-    listed
+    services.list_in_namespace(namespace).into_iter().sorted_by(|(a, _), (b, _)| a.cmp(b)).collect()
 }
 
 /// Returns `true` if the Service belongs in the directories that cover its namespace.

@@ -25,28 +25,23 @@ pub use self::{
 use super::networks::{ClusterNetworks, is_covered, simplify};
 
 /// A pod's part in the mesh, as stored in the annotation [`annotations::MESH`].
+#[serde_with::skip_serializing_none]
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodMesh {
     /// How traffic reaches the sidecar, or `None` if the pod is not meshed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub capture: Option<MeshCapture>,
     /// The sorted ports that bypass the sidecar in both directions.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_ports: Vec<u16>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_networks: Vec<IpNetwork>,
     /// The redirected networks. Empty for the default ones.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<IpNetwork>,
     /// The containers that run with the sidecar's group, whose calls are not redirected.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub exempt: Vec<String>,
     /// The containers that can change the pod's redirect rules.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub network_admins: Vec<String>,
     /// Why the pod does not have the capture that its policy asks for.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// Whether more Services bypass the sidecar than [`annotations::NOT_INTERCEPTED_HOSTS`] lists.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -9,6 +9,7 @@ use crds::{
     names::{ADMIN_PORT, SIDECAR_CONTAINER, aws},
     s3_clients::ImportedVariable,
 };
+use itertools::Itertools;
 use serde_json::{Value, json};
 
 use crate::inject::{
@@ -157,9 +158,8 @@ impl<'a> Container<'a> {
     pub(super) fn set_added_variables(&self, mut variables: Vec<Value>) -> Vec<PatchOperation> {
         variables.retain(|variable| self.find(&[name(variable)]).is_none() || *variable == relay_variable());
         if !variables.is_empty() {
-            let mut names: Vec<_> = variables.iter().map(name).collect();
-            names.dedup();
-            variables.push(variable(ADDED_VARIABLE, &names.join(",")));
+            let names = variables.iter().map(name).dedup().join(",");
+            variables.push(variable(ADDED_VARIABLE, &names));
         }
         if self.added_variables.is_empty() {
             return patch::append_to_container_list(&self.path, self.json, "env", variables);

@@ -15,6 +15,7 @@ use crds::{
     s3_clients::{self, CONNECTION_VARIABLES, KEY_VARIABLES, POD_KEY_VARIABLES},
     units::HttpUrl,
 };
+use itertools::Itertools;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -229,8 +230,7 @@ fn token_mounts(container: &Container<'_>) -> Vec<Value> {
     if container.find(&files[..1]).is_none() && container.may_inherit(WEB_TOKEN_VARIABLE) {
         mounts.extend(&container.sts_mounts);
     }
-    let mut mounts: Vec<Value> = mounts.into_iter().cloned().collect();
-    mounts.dedup();
+    let mut mounts: Vec<Value> = mounts.into_iter().dedup().cloned().collect();
     mounts.iter_mut().for_each(|mount| mount["readOnly"] = true.into());
     mounts
 }

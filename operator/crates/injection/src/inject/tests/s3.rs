@@ -131,6 +131,29 @@ fn reader_trusts_account_of_members_in_its_own_namespace() {
 }
 
 #[test]
+fn zones_are_separate_by_default_only_for_aws_s3() {
+    use crds::config::CacheZones::{Pooled, Separate};
+    for (endpoint, zones, expected) in [
+        (None, None, Separate),
+        (Some("https://bucket.vpce-1a2b.s3.us-east-1.vpce.amazonaws.com"), None, Separate),
+        (Some("https://minio.example.com"), None, Pooled),
+        (Some("https://s3-gateway-12.elb.us-east-1.amazonaws.com"), None, Pooled),
+        (Some("http://10.0.0.1:9000"), None, Pooled),
+        (None, Some("Pooled"), Pooled),
+        (Some("https://minio.example.com"), Some("Separate"), Separate),
+    ] {
+        for mut cache in [json!({"group": {}}), json!({"members": "disks"})] {
+            cache["zones"] = json!(zones);
+            let [policy] = s3_policy(json!({"endpoint": endpoint, "cache": cache}));
+            let config = resolve(&ObjectKey::new("jobs", "data"), &policy, &Index::default(), "local").config;
+            assert_eq!(config.http[0].cache_zones(), expected, "{endpoint:?} {cache}");
+            // A sidecar of the previous release does not know the field.
+            assert_eq!(json!(config)["http"][0]["cache"].get("zones").is_some(), zones.is_some());
+        }
+    }
+}
+
+#[test]
 fn warnings_name_fields_of_shorthand() {
     let [policy] = s3_policy(json!({"cache": {"local": {"directory": "/disk"}}}));
     assert_eq!(policy_warnings(&policy.spec, false)[0].path, "spec.s3.cache.local.directory");

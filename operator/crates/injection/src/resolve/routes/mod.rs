@@ -23,7 +23,7 @@ use crds::{
 
 use self::{
     attached::{AttachedRoute, CapturedServicePort},
-    rules::{catch_all_rule, json_size, merge_backend_ref, weighted_ref},
+    rules::{json_size, merge_backend_ref},
     sites::SiteSetBuilder,
 };
 use super::{PolicyResolver, ResolveError};
@@ -40,54 +40,45 @@ const MAX_ROUTES_BYTES: usize = 256 * 1024;
 pub const NO_MATCHING_PARENT: &str = "NoMatchingParent";
 
 /// The status of a route as seen by one listener.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, derive_ctor::ctor)]
 pub struct RouteReport {
     pub route: RouteId,
     pub accepted: Result<(), RouteError>,
     /// Backend references that do not resolve.
+    #[ctor(default)]
     pub unresolved_refs: Vec<RouteError>,
     /// One message per unusable rule, with the cause and the effect on its requests.
+    #[ctor(default)]
     pub dropped_rules: Vec<String>,
     /// Whether at least one rule is usable.
+    #[ctor(default)]
     pub has_usable_rule: bool,
     /// Additional warnings about the route.
+    #[ctor(default)]
     pub warnings: Vec<String>,
 }
 
 /// A Gateway API condition reason and message for a rejected route or reference.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_ctor::ctor)]
 pub struct RouteError {
     pub reason: &'static str,
+    #[ctor(into)]
     pub message: String,
 }
 
 impl RouteReport {
-    fn accepted(route: &RouteInfo) -> Self {
-        Self {
-            route: route.id.clone(),
-            accepted: Ok(()),
-            unresolved_refs: Vec::new(),
-            dropped_rules: Vec::new(),
-            has_usable_rule: false,
-            warnings: Vec::new(),
-        }
-    }
-
     fn rejected(route: &RouteInfo, error: RouteError) -> Self {
-        Self { accepted: Err(error), ..Self::accepted(route) }
-    }
-}
-
-impl RouteError {
-    fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into() }
+        Self::new(route.id.clone(), Err(error))
     }
 }
 
 /// The route state that all listeners of a policy share.
+#[derive(educe::Educe)]
+#[educe(Default)]
 pub(super) struct RouteResolutionState {
     pub(super) reports: Vec<(ParentRef, RouteReport)>,
     /// How many bytes of the [`MAX_ROUTES_BYTES`] budget are left for further routes.
+    #[educe(Default = MAX_ROUTES_BYTES)]
     remaining_route_budget_bytes: usize,
     /// The routes of each namespace that was searched, by Service. A mesh looks up every Service.
     routes_by_namespace: HashMap<String, HashMap<ObjectKey, Vec<Arc<RouteInfo>>>>,
@@ -103,28 +94,15 @@ pub(super) struct RouteTarget<'t> {
     pub(super) routes: &'t mut Vec<HttpRoute>,
 }
 
-impl RouteResolutionState {
-    pub(super) fn new() -> Self {
-        Self {
-            reports: Vec::new(),
-            remaining_route_budget_bytes: MAX_ROUTES_BYTES,
-            routes_by_namespace: HashMap::new(),
-        }
-    }
-}
-
 /// Resolves the routes of one listener. It uses the policy's [`PolicyResolver`] for the Services that they
 /// name.
+#[derive(derive_ctor::ctor)]
 pub(super) struct RouteResolver<'r, 'a> {
     resolver: &'r mut PolicyResolver<'a>,
     state: &'r mut RouteResolutionState,
 }
 
 impl<'r, 'a> RouteResolver<'r, 'a> {
-    pub(super) fn new(resolver: &'r mut PolicyResolver<'a>, state: &'r mut RouteResolutionState) -> Self {
-        Self { resolver, state }
-    }
-
     /// Adds routing to a listener. If the policy defines routes inline, adds the sites (groups of backends)
     /// that they reference. Otherwise, adds the rules of the Gateway API routes attached to the listener's
     /// Service.
@@ -284,7 +262,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
         let mut first_matches = ShadowedMatchDetector::default();
         let mut any_accepted = false;
         for AttachedRoute { route, parents } in routes {
-            let mut report = RouteReport::accepted(&route);
+            let mut report = RouteReport::new(route.id.clone(), Ok(()));
             let site_count = sites.routed_sites.len();
             let rules = self.convert_rules(&route, &mut sites, &mut report);
             let size = json_size(&rules) + json_size(&sites.routed_sites[site_count..]);
@@ -347,14 +325,17 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
                     report
                         .dropped_rules
                         .push(format!("requests matching rule {number} get 500, because {reason}"));
-                    vec![weighted_ref(sites.add_placeholder(&placeholder_site, &name, reason.clone()), 1)]
+                    vec![config::BackendRef::for_site(
+                        sites.add_placeholder(&placeholder_site, &name, reason.clone()),
+                        1,
+                    )]
                 }
                 None if rule.backends.is_empty() && !rule.is_redirect() => {
                     report.has_usable_rule = true;
                     report
                         .warnings
                         .push(format!("rule {number} has no backendRefs, so its requests get 500"));
-                    vec![weighted_ref(
+                    vec![config::BackendRef::for_site(
                         sites.add_placeholder(&placeholder_site, &name, "it has no backendRefs".to_owned()),
                         1,
                     )]
@@ -429,7 +410,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
             let filters = backend.filters.clone();
             merge_backend_ref(
                 &mut refs,
-                config::BackendRef { filters, ..weighted_ref(site, backend.weight) },
+                config::BackendRef { filters, ..config::BackendRef::for_site(site, backend.weight) },
             );
         }
         refs
@@ -546,8 +527,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
             "a requestMirror references {name}, which is not a site of the listener: correct the name, \
              or add a port to reference a Service"
         );
-        let problem =
-            ResolveError { reason: "SiteNotFound", unresolved_object: format!("site {name}"), message };
+        let problem = ResolveError::new("SiteNotFound", format!("site {name}"), message);
         let site = sites.add_placeholder(name, &problem.unresolved_object, problem.message.clone());
         self.resolver.record_problem(problem);
         site
@@ -611,7 +591,8 @@ fn add_catch_all_500_rule(service: &ObjectKey, listener: &mut RouteTarget<'_>) {
         SiteSetBuilder::new(listener.name, listener.first_site, None, std::mem::take(listener.sites));
     let message = "its routes have no usable rule: see their status".to_owned();
     let site = sites.add_placeholder("(none)", &format!("Service {service}"), message);
-    listener.routes.push(catch_all_rule("none".to_owned(), vec![weighted_ref(site, 1)]));
+    let backend_refs = vec![config::BackendRef::for_site(site, 1)];
+    listener.routes.push(HttpRoute { name: "none".to_owned(), backend_refs, ..HttpRoute::default() });
     *listener.sites = sites.into_sites();
 }
 

@@ -12,6 +12,7 @@ use crate::{
 };
 
 /// Collects the sites that a listener's rules reference.
+#[derive(derive_ctor::ctor)]
 pub(super) struct SiteSetBuilder<'a> {
     pub(super) listener: &'a str,
     /// The listener's first site (group of backends). Sites created for Services that routes reference
@@ -23,29 +24,15 @@ pub(super) struct SiteSetBuilder<'a> {
     /// routes.
     policy_sites: Vec<Site>,
     /// The sites that routes reference.
+    #[ctor(default)]
     pub(super) routed_sites: Vec<Site>,
     /// Whether some requests are sent to the sites (groups of backends) that the policy defines, using the
     /// normal failover order.
+    #[ctor(default)]
     pub(super) uses_policy_site_failover: bool,
 }
 
 impl<'a> SiteSetBuilder<'a> {
-    pub(super) fn new(
-        listener: &'a str,
-        first_site: Option<&'a SiteSpec>,
-        captured: Option<(ObjectKey, u16)>,
-        policy_sites: Vec<Site>,
-    ) -> Self {
-        Self {
-            listener,
-            first_site,
-            captured_service: captured,
-            policy_sites,
-            routed_sites: Vec::new(),
-            uses_policy_site_failover: false,
-        }
-    }
-
     pub(super) fn has_site_for_routes(&self, site: &str) -> bool {
         self.routed_sites.iter().any(|other| other.name == site)
     }

@@ -22,8 +22,10 @@ use super::{
     proxy::ProxyEnvironment,
 };
 
+type Result<T, E = ConnectionError> = std::result::Result<T, E>;
+
 /// Reads `explicit_path`, or else merges the existing files in `KUBECONFIG`, or else reads `~/.kube/config`.
-pub(super) fn load(explicit_path: Option<&str>) -> Result<Kubeconfig, ConnectionError> {
+pub(super) fn load(explicit_path: Option<&str>) -> Result<Kubeconfig> {
     let paths = match (explicit_path, env::var_os("KUBECONFIG").filter(|list| !list.is_empty())) {
         (Some(path), _) => vec![PathBuf::from(path)],
         (None, Some(list)) => env::split_paths(&list).collect(),
@@ -58,7 +60,7 @@ pub(super) fn resolve(
     kubeconfig: &Kubeconfig,
     flags: &ConnectionArgs,
     proxies: &ProxyEnvironment,
-) -> Result<Config, ConnectionError> {
+) -> Result<Config> {
     let (context, mut cluster, mut user) = select_entries(kubeconfig, flags)?;
     let mut namespace = non_empty(&context.namespace).map(str::to_owned);
     if non_empty(&cluster.server).or(non_empty(&flags.server)).is_none() {
@@ -98,10 +100,7 @@ pub(super) fn resolve(
 }
 
 /// Returns the selected context, cluster and user. Each is empty if nothing selects one.
-fn select_entries(
-    kubeconfig: &Kubeconfig,
-    flags: &ConnectionArgs,
-) -> Result<(Context, Cluster, AuthInfo), ConnectionError> {
+fn select_entries(kubeconfig: &Kubeconfig, flags: &ConnectionArgs) -> Result<(Context, Cluster, AuthInfo)> {
     let contexts = kubeconfig.contexts.iter().map(|entry| (entry.name.as_str(), &entry.context));
     let context =
         find_entry("context", non_empty(&flags.context).or(kubeconfig.current_context.as_deref()), contexts)?;
@@ -126,7 +125,7 @@ fn find_entry<'a, T: Clone + Default + 'a>(
     kind: &'static str,
     name: Option<&str>,
     entries: impl Iterator<Item = (&'a str, &'a Option<T>)> + Clone,
-) -> Result<T, ConnectionError> {
+) -> Result<T> {
     let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(T::default()) };
     match entries.clone().find(|(candidate, _)| *candidate == name) {
         Some((_, entry)) => Ok(entry.clone().unwrap_or_default()),
@@ -170,7 +169,7 @@ fn override_cluster(cluster: &mut Cluster, flags: &ConnectionArgs) {
     }
 }
 
-fn override_user(user: &mut AuthInfo, flags: &ConnectionArgs) -> Result<(), ConnectionError> {
+fn override_user(user: &mut AuthInfo, flags: &ConnectionArgs) -> Result<()> {
     if let Some(token) = non_empty(&flags.token) {
         user.token = Some(token.into());
         user.token_file = None;
@@ -204,7 +203,7 @@ fn override_user(user: &mut AuthInfo, flags: &ConnectionArgs) -> Result<(), Conn
 }
 
 /// Parses the server's address. An address without a scheme uses TLS if any TLS setting is present.
-fn parse_server_url(cluster: &Cluster, user: &AuthInfo) -> Result<Uri, ConnectionError> {
+fn parse_server_url(cluster: &Cluster, user: &AuthInfo) -> Result<Uri> {
     let address = cluster.server.as_deref().unwrap_or_default();
     let tls_settings = [
         &cluster.certificate_authority,
@@ -223,7 +222,7 @@ fn parse_server_url(cluster: &Cluster, user: &AuthInfo) -> Result<Uri, Connectio
     url.ok_or_else(|| ConnectionError::ServerUrl { url: redact_url(address) })
 }
 
-fn parse_certificates(pem: &[u8]) -> Result<Vec<Vec<u8>>, ConnectionError> {
+fn parse_certificates(pem: &[u8]) -> Result<Vec<Vec<u8>>> {
     let certificates: Result<Vec<Vec<u8>>, _> =
         CertificateDer::pem_slice_iter(pem).map(|certificate| certificate.map(|der| der.to_vec())).collect();
     match certificates {

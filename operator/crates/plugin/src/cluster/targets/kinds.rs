@@ -3,7 +3,8 @@
 use kube::api::{ApiResource, GroupVersionKind};
 
 /// A resource type, and the way to find the pods of its objects.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, derive_ctor::ctor)]
+#[ctor(const new)]
 pub(crate) struct ResourceKind {
     pub(crate) kind: &'static str,
     group: &'static str,
@@ -48,16 +49,6 @@ pub(crate) static KINDS: [ResourceKind; 10] = [
 ];
 
 impl ResourceKind {
-    const fn new(
-        kind: &'static str,
-        group: &'static str,
-        version: &'static str,
-        short_name: Option<&'static str>,
-        pods: PodLookup,
-    ) -> Self {
-        Self { kind, group, version, short_name, pods }
-    }
-
     /// Finds a type by any of kubectl's spellings, such as `deploy`, `Deployment` or `deployments.v1.apps`.
     pub(crate) fn find(spelling: &str) -> Option<&'static Self> {
         let spelling = spelling.to_ascii_lowercase();

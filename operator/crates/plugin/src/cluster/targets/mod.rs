@@ -40,9 +40,7 @@ impl<'a> Target<'a> {
             given: spelling.to_owned(),
             supported: KINDS.iter().map(ResourceKind::abbreviation).collect::<Vec<_>>().join(", "),
         })?;
-        if !is_valid_object_name(name) {
-            return Err(ClusterError::InvalidName { given: text.to_owned() });
-        }
+        is_valid_object_name(name).ok_or_else(|| ClusterError::InvalidName { given: text.to_owned() })?;
         Ok(Self { kind, name })
     }
 

@@ -25,7 +25,7 @@ use super::{
     OidcClient, SessionLookup, SessionUser,
     attempt::random_token,
     compression,
-    error_response::{IssuerError, issuer_failure},
+    error_response::{Result, issuer_failure},
     pages::ErrorPages,
     refresh::{RefreshOutcome, cookie_id},
     request::cookie_name,
@@ -86,11 +86,7 @@ impl SessionStore {
     }
 
     /// Saves a new session, and returns the value of its cookie.
-    pub(super) async fn create(
-        &self,
-        oidc: &Arc<OidcClient>,
-        session: &Session,
-    ) -> Result<String, IssuerError> {
+    pub(super) async fn create(&self, oidc: &Arc<OidcClient>, session: &Session) -> Result<String> {
         let no_randomness = || issuer_failure("failed to generate random bytes");
         let ticket =
             Ticket { secret: random_token().ok_or_else(no_randomness)?, created_at: session.created_at };

@@ -1,12 +1,13 @@
 //! Counts one backend's answers, and estimates its latency and error rate from them.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 
+use super::lingering::Lingering;
 use crate::balance::{AttemptOutcome, zone::PERMILLE};
 
 /// This is added to every latency, so that the distance between nodes or zones does not count as slowness.
@@ -27,6 +28,9 @@ const OUTRUN_LOAD: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(in crate::balance) struct Answers {
+    pub(in crate::balance) lingering: Lingering,
+    /// The number of requests in flight at the last rejection, including the rejected one. It is 0 if unknown.
+    pub(in crate::balance) rejected_at: AtomicUsize,
     /// The number of latencies in the upper half, and their sum in the lower one.
     latencies: AtomicU64,
     latency_squares: AtomicU64,
@@ -34,7 +38,8 @@ pub(in crate::balance) struct Answers {
     overloads: AtomicU32,
     /// Stands in for the canceled requests since the last answer, which would otherwise make a stalled backend look idle.
     outrun_load: AtomicU32,
-    is_suspect: AtomicBool,
+    /// By how much the handicap exceeds 1, as the bits of an `f32`.
+    suspicion: AtomicU32,
     /// The share of picks for which the backend is no candidate, in thousandths.
     avoidance: AtomicUsize,
     /// Only the reviewer takes this lock.
@@ -104,14 +109,14 @@ impl Answers {
         self.outrun_load.load(Relaxed)
     }
 
-    /// Returns `true` if having few requests in flight says nothing in the backend's favor.
+    /// Returns the factor by which the backend must be less loaded than another to take a request from that one.
     #[inline]
-    pub(in crate::balance) fn is_suspect(&self) -> bool {
-        self.is_suspect.load(Relaxed)
+    pub(in crate::balance) fn handicap(&self) -> f32 {
+        1.0 + f32::from_bits(self.suspicion.load(Relaxed))
     }
 
-    pub(super) fn set_suspect(&self, is_suspect: bool) {
-        self.is_suspect.store(is_suspect, Relaxed);
+    pub(super) fn set_handicap(&self, factor: f32) {
+        self.suspicion.store((factor - 1.0).to_bits(), Relaxed);
     }
 
     /// Returns the share of picks for which the backend is a candidate, in thousandths.
@@ -129,7 +134,7 @@ impl Answers {
         self.take_batch();
         *self.estimate.lock() = Estimate::default();
         self.set_acceptance(PERMILLE);
-        self.set_suspect(false);
+        self.set_handicap(1.0);
     }
 
     pub(super) fn take_batch(&self) -> Batch {
@@ -156,10 +161,8 @@ impl Answers {
         let shift = (batch.latency_sum - batch.samples * estimate.latency) / batch.samples.max(1.0);
         let weight = if batch.samples > 0.0 { batch.samples / samples } else { 0.0 };
         let latency = estimate.latency + shift * weight;
-        let unloaded_latency = match estimate.unloaded_latency {
-            0.0 => latency,
-            lowest => latency.min(lowest + max_rise),
-        };
+        let lowest = estimate.unloaded_latency;
+        let unloaded_latency = if lowest == 0.0 { latency } else { latency.min(lowest + max_rise) };
         *estimate = Estimate {
             answers: estimate.answers * retention + batch.answers(),
             errors: estimate.errors * retention + batch.other_errors + batch.overloads,

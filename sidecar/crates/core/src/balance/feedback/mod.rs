@@ -5,11 +5,12 @@
 //! by more than chance explains, so equal backends are balanced as if nothing were learned, whatever the requests cost.
 
 mod answers;
+mod lingering;
 mod spillover;
 
 use std::time::Duration;
 
-use self::answers::Estimate;
+use self::answers::{Estimate, doublings};
 pub(super) use self::{answers::Answers, spillover::Spillover};
 use super::{method::LbAlgorithm, zone::PERMILLE};
 
@@ -23,13 +24,19 @@ const MEMORY_TIME: Duration = Duration::from_secs(60);
 const MIN_ACCEPTANCE: f32 = 0.01;
 /// Congestion raises that up to this.
 const MAX_FLOOR: f32 = 0.9;
+/// While over half of a tier is avoided, each doubling of its latency beyond chance gives back this much acceptance.
+const CROWDING_GAIN: f32 = 4.0;
+/// Chance explains this many standard errors of that rise, because it starts from each backend's lowest latency.
+const CROWDING_CONFIDENCE: f32 = 12.0;
 /// A latency that stays high while a backend is avoided is taken to be the normal one at this pace.
 const UNLOADED_LATENCY_DOUBLING_TIME: Duration = Duration::from_secs(120);
-/// An acceptance grows by at most this factor per review, because a busy listener sends many calls before the next.
-const MAX_GROWTH: f32 = 2.0;
+/// An acceptance changes by at most this factor per review, because the effect shows only in the next. Backends that
+/// are nearly full would otherwise take turns at being flooded.
+const MAX_CHANGE: f32 = 2.0;
 
-/// A backend is suspect if its errors exceed the tier's rate by this many standard deviations.
-const SUSPICION_CONFIDENCE: f32 = 1.5;
+/// A backend with fewer successes than the average has less in flight. Its handicap is this power of that shortfall,
+/// times the certainty that the backends differ. That needs no proof, because it only takes away an advantage.
+const HANDICAP_STEEPNESS: f32 = 4.0;
 
 /// A latency differs if it is this many standard errors from the median backend's.
 const LATENCY_CONFIDENCE: f32 = 3.0;
@@ -39,10 +46,13 @@ const LATENCY_TOLERANCE: f32 = 0.5;
 const LATENCY_STEEPNESS: f32 = 4.0;
 /// Each doubling of the deviation beyond its minimum doubles the acceptance that a slow backend keeps this many times.
 const DEVIATION_STEEPNESS: f32 = 2.5;
-/// The median backend is taken to be full if it has this many recent overloads.
+/// A backend is taken to be full if it has this many recent overloads.
 const MAX_USUAL_OVERLOADS: f32 = 0.25;
 /// A few answers can agree by chance, so latencies are assumed to deviate by at least this many doublings.
 const MIN_DEVIATION: f32 = 0.35;
+
+/// A period, after which the waiting requests linger, lasts at least this many of the median backend's latencies.
+const LATENCIES_PER_PERIOD: f32 = 16.0;
 
 /// The recent answers of one tier's backends.
 pub(super) struct Review<'a> {
@@ -101,22 +111,45 @@ impl<'a> Review<'a> {
         let congestion = typical
             .map_or(0.0, |typical| self.excess_latency(typical, typical.unloaded_latency, typical.samples));
         let floor = (MIN_ACCEPTANCE * (LATENCY_STEEPNESS * congestion).exp2()).min(MAX_FLOOR);
-        let mean_error_rate =
-            self.sum(|estimate| estimate.errors) / self.sum(|estimate| estimate.answers).max(1.0);
+        let samples = self.sum(|estimate| estimate.samples).max(1.0);
+        let rise = self.sum(|estimate| estimate.samples * (estimate.latency - estimate.unloaded_latency));
+        let crowding = rise / samples - CROWDING_CONFIDENCE * self.deviation / samples.sqrt();
+        let (count, in_use) = (self.backends.len() as f32, self.sum(merit) / best);
+        let floor = floor.max((CROWDING_GAIN * crowding).min((count / 2.0 - in_use) / (count - in_use)));
+        let (error_rate, certainty) = self.error_rate();
+        let known = self.estimates().filter(|estimate| estimate.samples >= 0.5);
+        let fastest = known.min_by(|a, b| a.latency.total_cmp(&b.latency));
+        let full = fastest.filter(|fastest| fastest.overloads > MAX_USUAL_OVERLOADS);
         for (answers, estimate) in &self.backends {
-            let limit = MAX_GROWTH * answers.acceptance() as f32 / PERMILLE as f32;
-            let acceptance = (merit(estimate) / best).min(limit).max(floor);
+            let previous = answers.acceptance() as f32 / PERMILLE as f32;
+            let acceptance =
+                (merit(estimate) / best).min(previous * MAX_CHANGE).max(previous / MAX_CHANGE).max(floor);
             answers.set_acceptance((acceptance * PERMILLE as f32).round() as usize);
-            answers.set_suspect(Self::fails_more(estimate, mean_error_rate));
+            let successes = (estimate.answers - estimate.errors).max(0.01);
+            // A slow backend has more in flight, which offsets its shortfall once the fastest one is full too.
+            let excess = full.map_or(0.0, |full| self.excess_latency(estimate, full.latency, full.samples));
+            let shortfall = estimate.answers * (1.0 - error_rate) / successes / excess.exp2().cbrt();
+            answers.set_handicap(shortfall.max(1.0).powf(HANDICAP_STEEPNESS * certainty));
         }
     }
 
-    /// Returns `true` if a backend probably fails more requests than the others, and therefore has fewer in flight.
-    /// That needs little proof, because it only takes away an advantage.
-    fn fails_more(estimate: &Estimate, mean_error_rate: f32) -> bool {
-        let expected = estimate.answers * mean_error_rate;
-        estimate.errors
-            > expected + SUSPICION_CONFIDENCE * (expected * (1.0 - mean_error_rate)).max(0.0).sqrt() + 1.0
+    /// Returns the mean error rate, and the share of the variance between the backends that chance does not explain.
+    fn error_rate(&self) -> (f32, f32) {
+        let rate = self.sum(|estimate| estimate.errors) / self.sum(|estimate| estimate.answers).max(1.0);
+        let squares = self.sum(|estimate| (estimate.errors - estimate.answers * rate).powi(2));
+        // A count that fades has half the variance of a plain one.
+        let chance = self.sum(|estimate| estimate.errors) * (1.0 - rate) / 2.0;
+        (rate, (1.0 - chance / squares.max(f32::MIN_POSITIVE)).max(0.0))
+    }
+
+    /// Ends a [period](lingering) if the clock has passed a multiple of a `span` that is long enough. It ends for all
+    /// backends at once, or they would take turns at looking idle. The requests of one that answers none remain its load.
+    pub(super) fn end_period_if_due(&self, span: Duration) {
+        let typical = self.median(|estimate| estimate.latency);
+        if typical.is_some_and(|typical| doublings(span) >= typical.latency + LATENCIES_PER_PERIOD.log2()) {
+            let answering = self.backends.iter().filter(|(_, estimate)| estimate.last_batch.samples > 0.0);
+            answering.for_each(|(answers, _)| answers.lingering.end_period());
+        }
     }
 
     /// Returns by how many doublings a backend certainly exceeds the tolerance above the mean `latency` of some `samples`.

@@ -96,7 +96,7 @@ impl<D: Default + Send + Sync + 'static> Balancer<D> {
             failover: FailoverTracker::default(),
             site_startup: SiteStartup::default(),
             unreachable_source_guards: Vec::new(),
-            picker: watch::Sender::new(Arc::new(BackendPicker::empty())),
+            picker: watch::Sender::new(Arc::default()),
             synced: watch::Sender::new(false),
         };
         balancer_task.shared.apply_config(&balancer_task.spec.config);

@@ -17,6 +17,7 @@ use std::{
 };
 
 use crds::{diagnosis::Code, mesh::EdgeProtocol};
+use itertools::Itertools;
 use sidecar_net::{HopChain, mesh::EdgeCounters};
 
 pub use self::next_attempt::{AttemptRules, NextAttempt};
@@ -39,7 +40,10 @@ use super::{
 /// Maximum number of distinct failure messages listed for a site.
 const MAX_LISTED_FAILURES: usize = 3;
 
-/// An immutable snapshot of a listener's backends, from which workers pick one for each request.
+/// An immutable snapshot of a listener's backends, from which workers pick one for each request. The default has no
+/// backends, and serves until the first snapshot is built.
+#[derive(educe::Educe, getset::CopyGetters)]
+#[educe(Default(bound(false)))]
 pub struct BackendPicker<D> {
     /// The backends of all sites, including unavailable ones, for metrics and connection pools.
     pub backends: Vec<Arc<Backend<D>>>,
@@ -54,10 +58,13 @@ pub struct BackendPicker<D> {
     /// The sites that serve only the routes that name them.
     route_only_sites: Vec<SiteId>,
     /// Whether requests go to the first site in `failover_order` unless a route names another.
+    #[educe(Default = true)]
     uses_failover: bool,
     /// The version of the listener's routes that matches this picker's sites.
+    #[getset(get_copy = "pub")]
     route_generation: u64,
     /// Explains unavailable backends, one line per site. Used in the response when no backend is available.
+    #[educe(Default = NOT_DISCOVERED_MESSAGE.to_owned())]
     pub unavailable_message: String,
     /// The byte range of each site's line in `unavailable_message`.
     message_range_by_site: Vec<(SiteId, Range<usize>)>,
@@ -67,11 +74,17 @@ pub struct BackendPicker<D> {
     pub(super) faults: Vec<SiteFault>,
     /// Whether any site that takes part in failover has a backend that is not known to fail.
     pub(super) has_working_site: bool,
+    #[educe(Default = LbAlgorithm::PowerOfTwoChoices)]
     algorithm: LbAlgorithm,
     hash_header: Option<Arc<str>>,
+    /// Whether backends are picked by a hash of the request's path.
+    #[getset(get_copy = "pub")]
     hashes_path: bool,
-    hash_source_ip: bool,
+    /// Whether backends are picked by a hash of the client's address.
+    #[getset(get_copy = "pub")]
+    hashes_source_ip: bool,
     /// Maximum number of in-flight requests per backend.
+    #[educe(Default = usize::MAX)]
     max_requests: usize,
     shared: Arc<SharedBalancerState>,
 }
@@ -133,49 +146,9 @@ pub(super) struct SiteSnapshot<D> {
 }
 
 impl<D> BackendPicker<D> {
-    /// Returns a picker without backends, for use until the first snapshot is built.
-    pub fn empty() -> Self {
-        Self {
-            backends: Vec::new(),
-            sites: Vec::new(),
-            failover_order: Vec::new(),
-            sites_after_pending: None,
-            pending_sites: Vec::new(),
-            route_only_sites: Vec::new(),
-            uses_failover: true,
-            route_generation: 0,
-            unavailable_message: NOT_DISCOVERED_MESSAGE.to_owned(),
-            message_range_by_site: Vec::new(),
-            backend_sets: Vec::new(),
-            faults: Vec::new(),
-            has_working_site: false,
-            algorithm: LbAlgorithm::PowerOfTwoChoices,
-            hash_header: None,
-            hashes_path: false,
-            hash_source_ip: false,
-            max_requests: usize::MAX,
-            shared: Arc::default(),
-        }
-    }
-
     /// Returns the lowercase name of the header to hash, or `None` if header hashing is not configured.
     pub fn hash_header(&self) -> Option<&str> {
         self.hash_header.as_deref()
-    }
-
-    /// Returns `true` if backends are picked by a hash of the request's path.
-    pub fn hashes_path(&self) -> bool {
-        self.hashes_path
-    }
-
-    /// Returns `true` if backends are picked by a hash of the client's address.
-    pub fn hashes_source_ip(&self) -> bool {
-        self.hash_source_ip
-    }
-
-    /// Returns the version of the listener's routes that matches this picker's sites.
-    pub fn route_generation(&self) -> u64 {
-        self.route_generation
     }
 
     /// Returns `true` if a site keeps all of the pod's requests on one backend.
@@ -226,33 +199,30 @@ impl<D> BackendPicker<D> {
         let is_free = hint.hash.is_none();
         let spilled = site.spillover.as_ref().filter(|_| is_free).map_or(0, |spillover| spillover.permille());
         let local_permille = site.local_traffic_permille.min(zone::PERMILLE - spilled);
-        let mut tiers = [0, 1, 2];
-        if local_permille < zone::PERMILLE && Self::sample_traffic_permille(hint, random) >= local_permille {
-            tiers.swap(0, 1);
-        }
+        let mut draw = || hint.hash.unwrap_or_else(|| random(zone::PERMILLE) as u64) % zone::PERMILLE as u64;
+        let is_local = local_permille >= zone::PERMILLE || draw() < local_permille as u64;
+        let tiers = if is_local { [0, 1, 2] } else { [1, 0, 2] };
         let avoids_backends = is_free && self.shared.avoids_backends.load(Ordering::Relaxed);
         let min_acceptance = if avoids_backends { 1 + random(zone::PERMILLE) } else { 0 };
+        let has_room = |index: usize| allowed(&self.backends[index]) && !self.is_at_capacity(index);
         for tier in tiers.iter().filter_map(|&tier| site.tiers.get(tier)) {
             // A backend that is avoided is still better than another tier.
             for min_acceptance in [min_acceptance, 0] {
+                let is_accepted = |index: usize| self.backends[index].answers.acceptance() >= min_acceptance;
                 let picked = tier.pick(&mut PickContext {
                     algorithm: self.algorithm,
                     hash: hint.hash,
                     round_robin_counter: &site.round_robin_counter,
-                    eligible: |index: usize| {
-                        let backend = &*self.backends[index];
-                        allowed(backend)
-                            && backend.in_flight() < self.max_requests
-                            && (min_acceptance == 0 || backend.answers.acceptance() >= min_acceptance)
-                    },
+                    eligible: |index| has_room(index) && (min_acceptance == 0 || is_accepted(index)),
                     load: |index: usize| self.backends[index].load(),
                     latency: &|index| self.backends[index].latency.as_micros(),
-                    is_suspect: &|index| self.backends[index].answers.is_suspect(),
+                    answers: &|index| &self.backends[index].answers,
                     random: &mut *random,
                 });
-                if let Some(index) = picked {
-                    return Some(PickResult::Backend(index));
-                }
+                let Some(index) = picked else { continue };
+                let may_relieve = min_acceptance > 0 && self.algorithm == LbAlgorithm::Adaptive;
+                let relief = if may_relieve { self.find_relief(tier, index, min_acceptance) } else { None };
+                return Some(PickResult::Backend(relief.filter(|&other| has_room(other)).unwrap_or(index)));
             }
         }
         let mut backends = site.tiers.iter().flat_map(Tier::backends);
@@ -264,12 +234,6 @@ impl<D> BackendPicker<D> {
     pub fn try_start_request(&self, index: usize) -> Option<InFlightGuard<D>> {
         let guard = self.backends[index].start_request();
         (guard.backend().in_flight() <= self.max_requests).then_some(guard)
-    }
-
-    /// Returns a number below [`zone::PERMILLE`] that decides whether a request goes to a local backend. It
-    /// is derived from the request's hash if there is one, and is random otherwise.
-    fn sample_traffic_permille(hint: &PickHint, random: &mut impl FnMut(usize) -> usize) -> usize {
-        hint.hash.map_or_else(|| random(zone::PERMILLE), |hash| (hash % zone::PERMILLE as u64) as usize)
     }
 
     /// Returns how many optional requests each backend can take. Half of its limits are kept for the others.
@@ -499,13 +463,13 @@ impl<D> BackendPicker<D> {
             algorithm: config.algorithm,
             hash_header: config.hash_header.clone(),
             hashes_path: config.hashes_path,
-            hash_source_ip: config.hashes_source_ip(),
+            hashes_source_ip: config.hashes_source_ip(),
             max_requests: config.limits.max_requests,
             uses_failover: config.uses_failover,
             route_generation: config.route_generation,
             shared: Arc::clone(shared),
             unavailable_message: String::new(),
-            ..Self::empty()
+            ..Self::default()
         };
         let mut ejected = None;
         let mut panicking = None;
@@ -670,11 +634,7 @@ fn summarize_failures<'a>(failures: impl Iterator<Item = &'a str>) -> String {
     }
     match counts[..] {
         [(failure, _)] => failure.to_owned(),
-        _ => counts
-            .iter()
-            .map(|(failure, count)| format!("{failure} ({count})"))
-            .collect::<Vec<_>>()
-            .join(", "),
+        _ => counts.iter().map(|(failure, count)| format!("{failure} ({count})")).join(", "),
     }
 }
 

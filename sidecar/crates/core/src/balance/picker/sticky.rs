@@ -83,7 +83,7 @@ mod tests {
                 Arc::new(Backend::new("main".into(), address, None, Arc::default(), Default::default()))
             };
             let backends = (0..16).map(backend).collect();
-            let mut listener = Self { shared: Arc::default(), backends, picker: BackendPicker::empty() };
+            let mut listener = Self { shared: Arc::default(), backends, picker: BackendPicker::default() };
             listener.rebuild_picker(ports, None);
             listener
         }

@@ -8,19 +8,18 @@ pub mod api;
 pub mod file;
 pub mod precedence;
 
-crds::named_enum! {
-    /// Where a configuration comes from.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-    pub enum ConfigOrigin {
-        /// The mounted directory, or a single file.
-        File = "file",
-        /// The ConfigMap, read from the API server.
-        Api = "API",
-        /// The last good configuration, saved by a previous run of this sidecar.
-        LastGood = "last good",
-        /// The command line. This configuration never changes.
-        CommandLine = "command line",
-    }
+/// Where a configuration comes from.
+#[crds::apply(crds::named_enum!)]
+#[derive(Hash)]
+pub enum ConfigOrigin {
+    /// The mounted directory, or a single file.
+    File = "file",
+    /// The ConfigMap, read from the API server.
+    Api = "API",
+    /// The last good configuration, saved by a previous run of this sidecar.
+    LastGood = "last good",
+    /// The command line. This configuration never changes.
+    CommandLine = "command line",
 }
 
 /// The current content of a configuration source.

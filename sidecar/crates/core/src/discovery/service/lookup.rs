@@ -27,7 +27,7 @@ impl ServiceLookup<'_> {
     /// Publishes the backends until the future is dropped.
     pub(in crate::discovery) async fn run(&self) {
         let ServiceWatch { service, fallback, .. } = self.watch;
-        let lookups = self.tunnels.lookups();
+        let lookups = &self.tunnels.lookups;
         let key = LookupKey::Endpoints(format!("{}/{}", service.namespace, service.name));
         let mut subscription = lookups.subscribe(key.clone());
         lookups.get(key).await;
@@ -54,7 +54,7 @@ impl ServiceLookup<'_> {
 
     async fn run_without_operator(&self, last: &Lookup) {
         let Self { tunnels, watch: ServiceWatch { service, fallback, .. } } = self;
-        if !tunnels.lookups().is_up_to_date() || !last.is_current {
+        if !tunnels.lookups.is_up_to_date() || !last.is_current {
             let grace_period = Duration::from_millis(fastrand::u64(GRACE_PERIOD_MILLIS));
             let _ = timeout(grace_period, fallback.wait_until_no_reachable_endpoint()).await;
         }
@@ -79,7 +79,7 @@ impl ServiceLookup<'_> {
         publish_merged(service, parts.iter(), &publisher.without_persistence());
         let addresses =
             parts.iter().flat_map(|part| &part.endpoints).filter_map(|endpoint| endpoint.address.ip());
-        let lookups = self.tunnels.lookups();
+        let lookups = &self.tunnels.lookups;
         addresses
             .take(MAX_PREFETCHED_PODS)
             .map(|address| lookups.subscribe(LookupKey::Address(address.ip())))

@@ -21,7 +21,7 @@ use postgres_protocol::{
 };
 
 use super::{
-    Password, ProbeError,
+    Password, ProbeError, Result,
     session::{MAX_REPLY_BYTES, ProbeSession, SessionStep, sanitize_message},
 };
 
@@ -90,7 +90,7 @@ enum SessionState {
 }
 
 impl ProbeSession for PostgresSession<'_> {
-    fn opening_message(&mut self) -> Result<BytesMut, ProbeError> {
+    fn opening_message(&mut self) -> Result<BytesMut> {
         let database = self.settings.database.as_deref().unwrap_or(&self.settings.user);
         let parameters = [
             ("user", self.settings.user.as_str()),
@@ -101,7 +101,7 @@ impl ProbeSession for PostgresSession<'_> {
         encode_message(|message| frontend::startup_message(parameters, message))
     }
 
-    fn receive(&mut self, received: &mut BytesMut) -> Result<SessionStep, ProbeError> {
+    fn receive(&mut self, received: &mut BytesMut) -> Result<SessionStep> {
         while let Some(message) = self.decode_message(received)? {
             if let Some(next) = self.handle_message(message)? {
                 return Ok(next);
@@ -154,7 +154,7 @@ impl<'a> PostgresSession<'a> {
     }
 
     /// Advances the state machine. Returns `None` if the next step depends on a later message.
-    fn handle_message(&mut self, message: Message) -> Result<Option<SessionStep>, ProbeError> {
+    fn handle_message(&mut self, message: Message) -> Result<Option<SessionStep>> {
         use Message as M;
         if let M::ErrorResponse(error) = &message {
             return self.handle_error(error.fields()).map(Some);
@@ -184,9 +184,7 @@ impl<'a> PostgresSession<'a> {
             }
             (SessionState::StartupSent, M::AuthenticationCleartextPassword) => {
                 let password = self.require_password()?;
-                if !self.is_secure {
-                    return Err(PostgresProbeError::CleartextWithoutTls.into());
-                }
+                self.is_secure.ok_or(PostgresProbeError::CleartextWithoutTls)?;
                 self.state = SessionState::PasswordSent;
                 send_message_step(|message| frontend::password_message(password, message))
             }
@@ -267,7 +265,7 @@ impl<'a> PostgresSession<'a> {
         }
     }
 
-    fn handle_error(&self, mut fields: ErrorFields<'_>) -> Result<SessionStep, ProbeError> {
+    fn handle_error(&self, mut fields: ErrorFields<'_>) -> Result<SessionStep> {
         let mut code = String::new();
         let mut message = String::new();
         while let Some(field) = fields.next().map_err(|_| PostgresProbeError::InvalidResponse)? {
@@ -299,7 +297,7 @@ impl<'a> PostgresSession<'a> {
     }
 
     fn password_bytes(&self) -> Option<&'a [u8]> {
-        self.password.map(Password::as_bytes)
+        self.password.map(|password| &*password.0)
     }
 }
 
@@ -339,15 +337,13 @@ fn parse_legacy_error(message: &[u8], secret: Option<&[u8]>) -> PostgresProbeErr
     PostgresProbeError::SessionStartFailed { message: sanitize_message(&message[..end], secret) }
 }
 
-fn send_message_step(
-    write: impl FnOnce(&mut BytesMut) -> io::Result<()>,
-) -> Result<Option<SessionStep>, ProbeError> {
+fn send_message_step(write: impl FnOnce(&mut BytesMut) -> io::Result<()>) -> Result<Option<SessionStep>> {
     encode_message(write).map(|message| Some(SessionStep::Send(message)))
 }
 
 /// Encodes a message. Fails for strings with a NUL byte, which neither the configuration nor passwords
 /// contain.
-fn encode_message(write: impl FnOnce(&mut BytesMut) -> io::Result<()>) -> Result<BytesMut, ProbeError> {
+fn encode_message(write: impl FnOnce(&mut BytesMut) -> io::Result<()>) -> Result<BytesMut> {
     let mut message = BytesMut::new();
     write(&mut message).map_err(ProbeError::Connect)?;
     Ok(message)

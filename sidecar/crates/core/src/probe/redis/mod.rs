@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use crds::config::{RedisCheck, RedisRole};
 
 use super::{
-    Password, ProbeError,
+    Password, ProbeError, Result,
     session::{ProbeSession, SessionStep, sanitize_message},
 };
 
@@ -56,15 +56,15 @@ enum RespReply {
 }
 
 impl ProbeSession for RedisSession<'_> {
-    fn opening_message(&mut self) -> Result<BytesMut, ProbeError> {
+    fn opening_message(&mut self) -> Result<BytesMut> {
         let Some(password) = self.password else { return Ok(encode_command(&[b"PING"])) };
         Ok(match &self.settings.user {
-            Some(user) => encode_command(&[b"AUTH", user.as_bytes(), password.as_bytes()]),
-            None => encode_command(&[b"AUTH", password.as_bytes()]),
+            Some(user) => encode_command(&[b"AUTH", user.as_bytes(), &password.0]),
+            None => encode_command(&[b"AUTH", &password.0]),
         })
     }
 
-    fn receive(&mut self, received: &mut BytesMut) -> Result<SessionStep, ProbeError> {
+    fn receive(&mut self, received: &mut BytesMut) -> Result<SessionStep> {
         let reply = match self.last_command {
             RedisCommand::Auth | RedisCommand::Ping => parse_simple_reply(received)?,
             RedisCommand::Role => parse_first_element(received)?,
@@ -113,7 +113,7 @@ impl<'a> RedisSession<'a> {
         }
     }
 
-    fn validate_role(&self, role: &[u8]) -> Result<SessionStep, ProbeError> {
+    fn validate_role(&self, role: &[u8]) -> Result<SessionStep> {
         let actual = match role {
             b"master" => Some(RedisRole::Master),
             b"slave" | b"replica" => Some(RedisRole::Replica),
@@ -149,7 +149,7 @@ impl<'a> RedisSession<'a> {
         let command = if self.last_command == RedisCommand::Role { "ROLE" } else { "PING" };
         RedisProbeError::ServerError {
             command,
-            reply: sanitize_message(error, self.password.map(Password::as_bytes)),
+            reply: sanitize_message(error, self.password.map(|password| &*password.0)),
         }
     }
 }

@@ -188,7 +188,7 @@ impl Primary {
             return None;
         }
         let has_room =
-            |id| node.connections.get(&id).is_none_or(|peer| peer.unsent_bytes() < MAX_BACKLOG_BYTES);
+            |id| node.connections.get(&id).is_none_or(|peer| peer.unsent_bytes < MAX_BACKLOG_BYTES);
         let remote = self.queue.iter().position(|((connection, _), _)| connection.is_none_or(has_room));
         let remote = remote.map(|index| (Some(index), &self.queue[index].1));
         let own = node.order.outbox.first_unsent().map(|request| (None, request));

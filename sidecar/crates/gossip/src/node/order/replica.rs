@@ -11,7 +11,7 @@ pub(super) const MAX_EXTRA_DELAY: Duration = Duration::from_millis(150);
 /// A follower that is skipped again and again stays out twice as long each time, up to this.
 const MAX_PROBATION: Duration = Duration::from_secs(16);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Replica {
     pub(super) connection: ConnectionId,
     /// Whether its release has no primary. It then gets the effects as pushes.
@@ -35,21 +35,8 @@ pub(super) struct Replica {
 
 impl Replica {
     pub(super) fn new(connection: ConnectionId, is_legacy: bool, sent: u64, is_awaited: bool) -> Self {
-        Self {
-            connection,
-            is_legacy,
-            report: None,
-            sent,
-            acknowledged: if is_legacy { sent } else { 0 },
-            last_request_id: 0,
-            is_awaited,
-            delay: Duration::ZERO,
-            timed: None,
-            debt: Duration::ZERO,
-            probation: Duration::ZERO,
-            skipped_until: Duration::ZERO,
-            skipped_after: sent,
-        }
+        let acknowledged = if is_legacy { sent } else { 0 };
+        Self { connection, is_legacy, sent, acknowledged, is_awaited, skipped_after: sent, ..Self::default() }
     }
 
     /// Starts timing the acknowledgment of `sequence`, unless an earlier one is outstanding.

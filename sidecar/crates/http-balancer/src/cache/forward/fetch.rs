@@ -9,7 +9,7 @@ use std::{mem, ops::Range, pin::pin, sync::Arc, time::SystemTime};
 use sidecar_http_types::message::{Method, RequestEdits, ResponseHead};
 
 use super::{
-    CacheForwarder,
+    CacheForwarder, PrefetchRole,
     serve::{PendingRead, ServeReason},
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
         version::{StoragePolicy, VersionMetadata},
         volatility::Volatility,
     },
-    upstream::{ForwardError, UpstreamExchange, UpstreamRequest},
+    upstream::{ForwardError, Result, UpstreamExchange, UpstreamRequest},
 };
 
 /// Why the origin did not show that the caller may read the cached version.
@@ -35,7 +35,7 @@ pub(super) enum Unconfirmed {
 }
 
 impl CacheForwarder<'_> {
-    pub(super) async fn fetch(&mut self, action: CacheAction) -> Result<UpstreamExchange, ForwardError> {
+    pub(super) async fn fetch(&mut self, action: CacheAction) -> Result<UpstreamExchange> {
         let result = match action {
             CacheAction::Read(requested) => self.fetch_cacheable(requested).await,
             CacheAction::ReadPart(_) => self.fetch_cacheable(RequestedRange::Full).await,
@@ -51,7 +51,7 @@ impl CacheForwarder<'_> {
     }
 
     /// Forwards a request that cannot be made conditional.
-    async fn fetch_unchanged(&mut self, may_store: bool) -> Result<UpstreamExchange, ForwardError> {
+    async fn fetch_unchanged(&mut self, may_store: bool) -> Result<UpstreamExchange> {
         let is_head = self.request().method == Method::Head;
         // A member may have a grant from another pod of this role.
         if is_head
@@ -72,6 +72,9 @@ impl CacheForwarder<'_> {
             return Ok(self.forward_and_store(exchange, MissReason::UncacheableRequest));
         }
         self.record_miss(if is_head { MissReason::UncacheableRequest } else { MissReason::SmallRange }, None);
+        if let Some(size) = self.response_object_size().filter(|_| self.is_signed_by_own_site()) {
+            self.cache.object_sizes.insert(self.primary_key, size);
+        }
         self.select_key_for_response();
         self.storage.evict_if_outdated(self.key, self.response);
         // Many clients send a HEAD first, which reveals headers that an object has gained since it was stored.
@@ -84,7 +87,7 @@ impl CacheForwarder<'_> {
         Ok(exchange)
     }
 
-    async fn fetch_cacheable(&mut self, requested: RequestedRange) -> Result<UpstreamExchange, ForwardError> {
+    async fn fetch_cacheable(&mut self, requested: RequestedRange) -> Result<UpstreamExchange> {
         let cache = self.cache;
         if self.group.is_none() && self.storage.was_too_small_to_cache(&self.key) {
             return self.forward_unmodified().await;
@@ -104,6 +107,13 @@ impl CacheForwarder<'_> {
             pending = self.find_revalidatable(accepts_prefix);
         }
         if pending.is_none()
+            && self.part_number.is_none()
+            && let Some(upload) = cache.read_upload(&self.primary_key, self.request())
+            && let Some(exchange) = Box::pin(self.fetch_own_upload(&upload, requested)).await?
+        {
+            return Ok(exchange);
+        }
+        if pending.is_none()
             && let Some(group) = self.group.clone()
         {
             if let Some(exchange) = Box::pin(self.fetch_from_group(&group, requested)).await? {
@@ -112,7 +122,9 @@ impl CacheForwarder<'_> {
             pending = self.find_revalidatable(true);
         }
         let mut leader_guard = None;
-        if pending.is_none() && self.part_number.is_none() && self.storage.serves_fills_at_once() {
+        // A read decides by itself how long it waits for a prefetch.
+        let may_collapse = self.part_number.is_none() && self.prefetch_role != PrefetchRole::Prefetch;
+        if pending.is_none() && may_collapse && self.storage.serves_fills_at_once() {
             match cache.pending_misses.join(self.primary_key, requested) {
                 MissRole::Leader(guard) => leader_guard = Some(guard),
                 MissRole::Follower(leader) => {
@@ -128,13 +140,24 @@ impl CacheForwarder<'_> {
             pending = self.find_revalidatable(true);
         }
         let Some((pending, condition)) = pending else {
-            return match Box::pin(self.fetch_gaps()).await? {
-                Some(exchange) => Ok(exchange),
-                None => self.forward_unmodified().await,
-            };
+            return Box::pin(self.fetch_missing(requested)).await;
         };
         drop(leader_guard);
         self.revalidate(pending, &condition).await
+    }
+
+    /// Downloads a range of which the cache lacks bytes. A prefetch is always one plain response.
+    async fn fetch_missing(&mut self, requested: RequestedRange) -> Result<UpstreamExchange> {
+        self.reserve_room()?;
+        if self.prefetch_role != PrefetchRole::Prefetch {
+            if let Some(exchange) = self.fetch_pieces(requested).await? {
+                return Ok(exchange);
+            }
+            if let Some(exchange) = self.fetch_gaps().await? {
+                return Ok(exchange);
+            }
+        }
+        self.forward_unmodified().await
     }
 
     /// Starts reading the cached answer if the origin can confirm it. Also returns the header line that asks
@@ -161,11 +184,7 @@ impl CacheForwarder<'_> {
     }
 
     /// Revalidates a cached object with the origin while the read from the cache is in progress.
-    async fn revalidate(
-        &mut self,
-        mut pending: PendingRead,
-        condition: &[u8],
-    ) -> Result<UpstreamExchange, ForwardError> {
+    async fn revalidate(&mut self, mut pending: PendingRead, condition: &[u8]) -> Result<UpstreamExchange> {
         let cached = Arc::clone(&pending.record);
         let update = match self.confirm(&cached, condition, Some(&mut pending.body)).await? {
             Ok(update) => update,
@@ -191,7 +210,7 @@ impl CacheForwarder<'_> {
         cached: &ObjectRecord,
         condition: &[u8],
         read: Option<&mut BodyRead>,
-    ) -> Result<Result<ResponseHead, Unconfirmed>, ForwardError> {
+    ) -> Result<Result<ResponseHead, Unconfirmed>> {
         let needs_all_headers = self.needs_all_headers(cached);
         if !needs_all_headers && self.are_all_backends_distrusted() {
             return Ok(Err(Unconfirmed::Repeat(MissReason::Untrusted304)));
@@ -243,17 +262,14 @@ impl CacheForwarder<'_> {
         &mut self,
         request: UpstreamRequest<'_>,
         read: Option<&mut BodyRead>,
-    ) -> Result<UpstreamExchange, ForwardError> {
+    ) -> Result<UpstreamExchange> {
         match (read, pin!(self.send(request))) {
             (Some(read), sending) => read.prefetch_during(sending).await,
             (None, sending) => sending.await,
         }
     }
 
-    pub(super) async fn handle_unconfirmed(
-        &mut self,
-        cause: Unconfirmed,
-    ) -> Result<UpstreamExchange, ForwardError> {
+    pub(super) async fn handle_unconfirmed(&mut self, cause: Unconfirmed) -> Result<UpstreamExchange> {
         match cause {
             // A concurrent request may already be storing the new version.
             Unconfirmed::Answered(exchange) if self.storage.serves_fills_at_once() => {
@@ -270,7 +286,7 @@ impl CacheForwarder<'_> {
 
     /// Forwards the request unchanged. If the response turns out to be cached, its body is served from the
     /// cache.
-    async fn forward_unmodified(&mut self) -> Result<UpstreamExchange, ForwardError> {
+    async fn forward_unmodified(&mut self) -> Result<UpstreamExchange> {
         let exchange = self.send_to_origin().await?;
         Ok(self.relay_unmodified(exchange).await)
     }
@@ -289,7 +305,7 @@ impl CacheForwarder<'_> {
     }
 
     /// Determines why the cache did not serve the request, after the origin has responded.
-    fn miss_reason(&mut self) -> MissReason {
+    pub(super) fn miss_reason(&mut self) -> MissReason {
         // A reader's store is its group, which has not answered, or which serves only requests that this sidecar signs.
         if self.cache.settings.is_group_reader() && !self.is_public {
             let is_excluded = self.cache.signs_as_pod() && !self.upstream_request.is_signed_by_sidecar();
@@ -343,10 +359,13 @@ impl CacheForwarder<'_> {
         client_range: Option<&Range<u64>>,
     ) -> Result<Option<CacheFillTap>, MissReason> {
         self.select_key_for_response();
-        if self.has_part_etag() {
-            return Err(MissReason::UnknownRange);
-        }
+        (!self.has_part_etag()).ok_or(MissReason::UnknownRange)?;
         let fill = self.start_fill(client_range);
+        if let (Ok(Some(CacheFillTap { disk: Some(fill), .. })), Some(room)) =
+            (&fill, self.reservation.take())
+        {
+            fill.mark_as_prefetch(room);
+        }
         let is_overtaken = self.evict_if_overtaken();
         let fill = fill.map(|fill| fill.filter(|_| !is_overtaken));
         let is_filling = matches!(fill, Ok(Some(_)));

@@ -8,10 +8,10 @@ use sidecar_http_types::message::{Framing, ResponseHead};
 use super::{CacheForwarder, fetch::Unconfirmed, partial::PART_ONLY_STATUSES};
 use crate::{
     cache::{key, reason::MissReason, record::ObjectRecord, storage::BodyRead, volatility::Volatility},
-    upstream::{ForwardError, read::ResumePlan},
+    upstream::{Result, read::ResumePlan},
 };
 
-const FIRST_BYTE: Range<u64> = 0..1;
+pub(super) const FIRST_BYTE: Range<u64> = 0..1;
 
 impl CacheForwarder<'_> {
     /// Returns `true` if a 304 must not confirm this version. Where a sidecar signs, the first byte costs no more, and
@@ -25,11 +25,7 @@ impl CacheForwarder<'_> {
     /// Returns how to request the first byte, unless a signature rules that out.
     pub(super) fn first_byte_plan(&self, cached: &ObjectRecord) -> Option<ResumePlan> {
         let request = &self.upstream_request;
-        let is_signed_here = self.cache.signed_sites.is_some()
-            && request.is_signed_by_sidecar()
-            && request.edits.signature_lines.is_none()
-            && !request.request.is_presigned_url();
-        if !is_signed_here {
+        if !self.is_signed_by_own_site() || request.edits.signature_lines.is_some() {
             return self.resume_plan(cached).filter(|resume| !resume.is_range_signed);
         }
         let etag = cached.version.etag.as_deref()?;
@@ -43,7 +39,7 @@ impl CacheForwarder<'_> {
         cached: &ObjectRecord,
         resume: ResumePlan,
         read: Option<&mut BodyRead>,
-    ) -> Result<Result<ResponseHead, Unconfirmed>, ForwardError> {
+    ) -> Result<Result<ResponseHead, Unconfirmed>> {
         let part = resume.request_for(&FIRST_BYTE, self.upstream_request);
         let mut request = part.as_upstream_request();
         // S3 rejects a range together with a part number.

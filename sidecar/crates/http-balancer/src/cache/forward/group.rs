@@ -5,6 +5,7 @@
 
 use std::{ops::Range, rc::Rc, sync::atomic::Ordering::Relaxed, time::Duration};
 
+use crds::names::cache_zones::{OTHER_ZONES_HEADER, TARGET_HEADER};
 use sidecar_http_types::message::{Framing, Method, ResponseHead};
 
 use super::{
@@ -20,14 +21,14 @@ use crate::{
         request::{CacheAction, RequestedRange},
         storage::ReadMode,
         stripes::{
-            MAX_AGE_HEADER, MEMBER_HEADERS, PAUSE_HEADER, PRINCIPAL_HEADER, STRIPE_HEADER, StripedRead,
-            parse_offset, pause_header_line, read_header_line,
+            MAX_AGE_HEADER, MEMBER_HEADERS, PAUSE_HEADER, PREFETCH_HEADER, PRINCIPAL_HEADER, STRIPE_HEADER,
+            StripedRead, parse_offset, pause_header_line, read_header_line,
         },
         version::VersionMetadata,
     },
     upstream::{
-        ForwardError, UpstreamExchange,
-        read::{BodyPlan, NextStripes, Pause, ResumePlan, Transfer, can_use_if_match},
+        Result, UpstreamExchange,
+        read::{BodyPlan, Event, NextStripes, Pause, ResumePlan, Transfer, can_use_if_match},
     },
 };
 
@@ -43,7 +44,10 @@ impl CacheForwarder<'_> {
                 || MEMBER_HEADERS.iter().any(|name| request.fields.get(name).is_some())
                 || client.group.unshared_keys.get(&self.primary_key).is_some()
         });
-        let Some(client) = &self.group else { return };
+        let Some(client) = &mut self.group else { return };
+        if let Some(targeted) = client.for_target_zone(request) {
+            *client = targeted;
+        }
         // Unlike the nodes of an S3 store, several web servers may disagree about an ETag.
         let has_one_etag = key::is_signed(request)
             || self.upstream_request.is_signed_by_sidecar()
@@ -60,6 +64,26 @@ impl CacheForwarder<'_> {
         };
     }
 
+    /// Sends a read that warms another zone there, even if this sidecar has the bytes. Returns `None` for other reads.
+    pub(super) async fn fetch_from_target_zone(
+        &mut self,
+        action: CacheAction,
+    ) -> Result<Option<UpstreamExchange>> {
+        let targeted = self.group.as_ref().filter(|client| client.target_zone.is_some()).cloned();
+        let (Some(client), CacheAction::Read(range)) = (targeted, action) else { return Ok(None) };
+        Box::pin(self.fetch_from_group(&client, range)).await
+    }
+
+    /// Tells `cache warm` which zones are left to fill.
+    pub(super) async fn announce_other_zones(&mut self) {
+        let asked = self.group.as_ref().filter(|_| self.request().fields.get(TARGET_HEADER).is_some());
+        let Some(client) = asked else { return };
+        let zones = Box::pin(client.other_zones()).await;
+        if !zones.is_empty() {
+            self.response.add_header(OTHER_ZONES_HEADER, &zones.join(" "));
+        }
+    }
+
     fn group_read(&self, client: &Rc<GroupClient>) -> GroupRead {
         // The member has not seen this pod's writes.
         let written_at = self.cache.grants.revocations.last_write(self.request()).map(|write| write.at);
@@ -68,7 +92,8 @@ impl CacheForwarder<'_> {
         let read = self.striped_read.map(|read| read_header_line(read.id));
         let principal = self.principal.filter(|_| self.cache.signs_as_pod());
         let claim = principal.map(|principal| format!("{PRINCIPAL_HEADER}: {}\r\n", hex::encode(principal)));
-        let lines = [Some(client.group.id.header_line()), max_age, read, claim];
+        let prefetch = self.prefetch_bytes.map(|bytes| format!("{PREFETCH_HEADER}: {bytes}\r\n"));
+        let lines = [Some(client.group.id.header_line()), max_age, read, claim, prefetch];
         GroupRead {
             client: Rc::clone(client),
             key: self.primary_key,
@@ -83,7 +108,7 @@ impl CacheForwarder<'_> {
         &mut self,
         client: &Rc<GroupClient>,
         range: RequestedRange,
-    ) -> Result<Option<UpstreamExchange>, ForwardError> {
+    ) -> Result<Option<UpstreamExchange>> {
         match self.fetch_from_member(client, range).await? {
             None if self.learn_bucket_region().is_some() => self.fetch_from_member(client, range).await,
             exchange => Ok(exchange),
@@ -111,7 +136,7 @@ impl CacheForwarder<'_> {
         &mut self,
         client: &Rc<GroupClient>,
         range: RequestedRange,
-    ) -> Result<Option<UpstreamExchange>, ForwardError> {
+    ) -> Result<Option<UpstreamExchange>> {
         let chosen = async {
             let holder =
                 client.find_holder(Lookup::new(self.primary_key, range), client.group.stripe_bytes()).await;
@@ -153,13 +178,15 @@ impl CacheForwarder<'_> {
         }
         let resume = ResumePlan::for_response(self.request(), self.response)?;
         let range = resume.range.clone();
-        let mut plan = BodyPlan::new(resume.with_signers(self.upstream, &self.upstream_request), range.start);
-        (plan.planner.boundary, plan.pause) =
-            match names.map(|name| parse_offset(self.response, name, &range)) {
-                [Some(stripe_end), _] if self.striped_read.is_some() => (stripe_end, Pause::Close),
-                [None, Some(offset)] => (offset, Pause::ForClient(None)),
-                _ => return None,
-            };
+        let mut plan =
+            BodyPlan::new(resume.with_signers(self.upstream, &self.upstream_request), range.start, None);
+        let boundary;
+        (boundary, plan.pause) = match names.map(|name| parse_offset(self.response, name, &range)) {
+            [Some(stripe_end), _] if self.striped_read.is_some() => (stripe_end, Pause::Close),
+            [None, Some(offset)] => (offset, Pause::ForClient(None)),
+            _ => return None,
+        };
+        plan.planner.apply(Event::Boundary(boundary));
         plan.add_response(member_response(exchange, self.response, range));
         self.response.edit_headers(&names.map(str::to_owned), b"");
         Some(UpstreamExchange::from_plan(plan, &self.cache.counters))
@@ -191,7 +218,7 @@ impl CacheForwarder<'_> {
     }
 
     /// Arranges for the bytes beyond the plan's boundary. Returns `false` if the group cannot provide the stripes.
-    pub(super) async fn continue_in_group(&mut self, plan: &mut BodyPlan) -> Result<bool, ForwardError> {
+    pub(super) async fn continue_in_group(&mut self, plan: &mut BodyPlan) -> Result<bool> {
         let Some(client) = self.group.as_ref().filter(|_| self.striped_read.is_some() && plan.has_boundary())
         else {
             return Ok(true);
@@ -203,7 +230,7 @@ impl CacheForwarder<'_> {
         }
         let mut stripes = RemoteStripes::new(
             self.group_read(client),
-            plan.planner.boundary,
+            plan.planner.boundary(),
             plan.planner.has_tail(),
             voucher,
         );
@@ -222,7 +249,7 @@ impl CacheForwarder<'_> {
 
     /// Tells the sidecar that has sent this read where the body stops. If it `can_pause`, it may ask for the rest.
     pub(super) fn announce_boundary(&mut self, plan: &mut BodyPlan, can_pause: bool) {
-        let boundary = plan.planner.boundary;
+        let boundary = plan.planner.boundary();
         let is_stripe = is_stripe(plan);
         if is_stripe {
             self.response.add_header(STRIPE_HEADER, &boundary.to_string());

@@ -10,9 +10,12 @@ mod fetch;
 mod first_byte;
 mod group;
 mod partial;
+mod prefetch;
 mod remote_spans;
 mod remote_stripes;
 mod serve;
+mod split;
+mod upload;
 mod write;
 
 use std::{
@@ -26,7 +29,7 @@ use sidecar_http_types::{
     message::{Method, RequestHead, ResponseHead},
     reply::Rejection,
 };
-use sidecar_s3_cache::CacheKey;
+use sidecar_s3_cache::{CacheKey, DiskReservation};
 
 use super::{
     CacheRequest, HttpCacheLayer,
@@ -35,33 +38,43 @@ use super::{
     grants::GrantTicket,
     group::GroupClient,
     key::{has_part_number, split_target},
+    prefetch::ListingTap,
     range_readers::ReaderId,
     reason::MissReason,
     record::ObjectRecord,
     request::CacheAction,
     signing::Principal,
     storage::Storage,
-    stripes::StripedRead,
+    stripes::{PREFETCH_HEADER, StripedRead, parse_header},
     vary::BackendsSalt,
 };
 use crate::{
     downstream::Downstream,
     metrics::CacheResult,
-    sign::Caller,
+    retry::RetryPolicy,
+    sign::{Caller, SiteSigners},
     stream::RequestUpload,
     upstream::{
-        ForwardError, PinnedConnection, Upstream, UpstreamExchange, UpstreamRequest,
-        read::{self, FetchMode, Transfer},
+        ForwardError, PinnedConnection, Result, Upstream, UpstreamExchange, UpstreamRequest,
+        read::{self, FetchMode, Transfer, body_range},
     },
 };
 
+/// The parts of a listener that a prefetch needs after its client's request has ended.
+pub(crate) trait ListenerParts {
+    fn signers(&self) -> Option<&SiteSigners>;
+
+    fn retry_policy(&self) -> &RetryPolicy;
+}
+
 /// The part of a request that only the cache needs.
 pub(crate) struct CacheCall<'a> {
-    pub(crate) cache: &'a HttpCacheLayer,
+    pub(crate) cache: &'a Arc<HttpCacheLayer>,
+    pub(crate) listener: Rc<dyn ListenerParts>,
     pub(crate) group: Option<Rc<GroupClient>>,
     pub(crate) request: CacheRequest,
     /// Set if the origin has already been asked, because the last response was [too small](super::small).
-    pub(crate) origin_result: Option<Box<Result<UpstreamExchange, ForwardError>>>,
+    pub(crate) origin_result: Option<Box<Result<UpstreamExchange>>>,
 }
 
 /// Like [`crate::upstream::forward`], but serves responses from the cache when allowed.
@@ -72,58 +85,47 @@ pub(crate) async fn forward(
     upload: &mut RequestUpload,
     upstream_request: UpstreamRequest<'_>,
     response: &mut ResponseHead,
-    CacheCall { cache, group, request, origin_result }: CacheCall<'_>,
-) -> Result<UpstreamExchange, ForwardError> {
-    // A grant goes by the access key, which a caller can name without having its secret.
-    let grant_lifetime =
-        request.grant_lifetime.filter(|_| !matches!(upstream_request.caller, Caller::Foreign));
-    let mut forwarder = CacheForwarder {
-        upstream,
-        client,
-        pinned_connection: pinned,
-        upload,
-        upstream_request,
-        response,
-        cache,
-        group,
-        striped_read: request.striped_read,
-        first_member: None,
-        storage: &cache.storage,
-        primary_key: request.key,
-        key: request.key,
-        is_public: request.is_public,
-        salt: cache.storage.origin.salt(),
-        grant_lifetime,
-        part_number: match request.action {
-            CacheAction::ReadPart(number) => Some(number),
-            _ => None,
-        },
-        principal: request.claimed_principal,
-        is_from_own_account: request.is_from_own_account,
-        ticket: None,
-        has_origin_responded: origin_result.is_some(),
-        started_at: Instant::now(),
-    };
+    call: CacheCall<'_>,
+) -> Result<UpstreamExchange> {
+    let transfer = Transfer { client, upload, request: upstream_request, response };
+    let mut forwarder = CacheForwarder::new(upstream, transfer, pinned, &call);
+    let CacheCall { request, origin_result, .. } = call;
     // The futures that contact the origin are large, and are boxed so that a hit does not pay for them.
     if request.is_write() {
         forwarder.record_uncounted(MissReason::UncacheableRequest);
         return Box::pin(forwarder.handle_write(request.action)).await;
     }
+    if matches!(request.action, CacheAction::List | CacheAction::UploadPart) {
+        return Box::pin(forwarder.watch_bypass(request.action)).await;
+    }
     if let Some(result) = origin_result {
         let exchange = result.inspect_err(|_| forwarder.record_uncounted(MissReason::NoResponse))?;
         return Ok(Box::pin(forwarder.relay_unmodified(exchange)).await);
     }
+    forwarder.prefetch_bytes = parse_header(&upstream_request.request.fields, PREFETCH_HEADER);
     forwarder.resolve_principal().await;
     forwarder.join_group(request.action);
+    let mut observed = forwarder.observed_read(request.action);
+    if let Some(read) = &mut observed {
+        Box::pin(forwarder.claim_prefetches(read)).await;
+    }
     forwarder.load_records().await;
-    let mut exchange = match forwarder.serve_without_origin().await {
+    let served = match forwarder.fetch_from_target_zone(request.action).await? {
+        None => forwarder.serve_without_origin().await,
+        exchange => exchange,
+    };
+    let mut exchange = match served {
         Some(exchange) => exchange,
         None if forwarder.wants_only_cached() => {
             forwarder.record_uncounted(MissReason::UncacheableRequest);
             return Err(ForwardError::Rejected(Rejection::NotCached));
         }
-        None => Box::pin(forwarder.fetch(request.action)).await?,
+        None => {
+            observed.iter_mut().for_each(|read| forwarder.predict_after_miss(read));
+            Box::pin(forwarder.fetch(request.action)).await?
+        }
     };
+    observed.iter().for_each(|read| forwarder.predict_after_response(read));
     if let Some(read) = forwarder.striped_read {
         forwarder.record_authorized_read(read, &mut exchange);
     }
@@ -138,12 +140,21 @@ pub(crate) async fn forward(
             exchange = Box::pin(forwarder.fetch(request.action)).await?;
         }
     }
-    if grant_lifetime.is_some() && !forwarder.admit_version() {
+    if forwarder.grant_lifetime.is_some() && !forwarder.admit_version() {
         exchange.record_status(forwarder.response.status);
         exchange.report_completion();
         return Err(ForwardError::Rejected(Rejection::object_changed()));
     }
+    forwarder.announce_other_zones().await;
     Ok(exchange)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PrefetchRole {
+    None,
+    /// A client's first read of bytes that were prefetched.
+    FirstRead,
+    Prefetch,
 }
 
 struct CacheForwarder<'a> {
@@ -153,7 +164,8 @@ struct CacheForwarder<'a> {
     upload: &'a mut RequestUpload,
     upstream_request: UpstreamRequest<'a>,
     response: &'a mut ResponseHead,
-    cache: &'a HttpCacheLayer,
+    cache: &'a Arc<HttpCacheLayer>,
+    listener: Rc<dyn ListenerParts>,
     /// `None` for a read that comes from the group, so that it is never passed on again.
     group: Option<Rc<GroupClient>>,
     striped_read: Option<StripedRead>,
@@ -174,29 +186,109 @@ struct CacheForwarder<'a> {
     /// Set if the request can use and receive a grant.
     ticket: Option<GrantTicket>,
     has_origin_responded: bool,
+    /// Whether the origin's pace has been asked about splitting the range.
+    has_chosen_pieces: bool,
+    prefetch_role: PrefetchRole,
+    /// The length of this sidecar's or another member's prefetch, and the room for it.
+    prefetch_bytes: Option<u64>,
+    reservation: Option<DiskReservation>,
     started_at: Instant,
 }
 
 impl<'a> CacheForwarder<'a> {
+    fn new(
+        upstream: &'a Rc<Upstream>,
+        Transfer { client, upload, request: upstream_request, response }: Transfer<'a>,
+        pinned_connection: &'a mut Option<Box<PinnedConnection>>,
+        CacheCall { cache, listener, group, request, origin_result }: &CacheCall<'a>,
+    ) -> Self {
+        Self {
+            upstream,
+            client,
+            pinned_connection,
+            upload,
+            upstream_request,
+            response,
+            cache,
+            listener: Rc::clone(listener),
+            group: group.clone(),
+            striped_read: request.striped_read,
+            first_member: None,
+            storage: &cache.storage,
+            primary_key: request.key,
+            key: request.key,
+            is_public: request.is_public,
+            salt: cache.storage.origin.salt(),
+            // A grant goes by the access key, which a caller can name without having its secret.
+            grant_lifetime: request
+                .grant_lifetime
+                .filter(|_| !matches!(upstream_request.caller, Caller::Foreign)),
+            part_number: match request.action {
+                CacheAction::ReadPart(number) => Some(number),
+                _ => None,
+            },
+            principal: request.claimed_principal,
+            is_from_own_account: request.is_from_own_account,
+            ticket: None,
+            has_origin_responded: origin_result.is_some(),
+            has_chosen_pieces: false,
+            prefetch_role: PrefetchRole::None,
+            prefetch_bytes: None,
+            reservation: None,
+            started_at: Instant::now(),
+        }
+    }
+
+    /// Forwards a request that the cache does not answer, but learns from.
+    async fn watch_bypass(&mut self, action: CacheAction) -> Result<UpstreamExchange> {
+        let step = self.start_upload_step();
+        let exchange = self.send_to_origin().await?;
+        step.and_then(|step| self.finish_upload_step(step));
+        let is_listing = action == CacheAction::List && self.response.status == 200;
+        Ok(exchange.with_body_tap(is_listing.then(|| ListingTap::new(self.cache, self.request())).flatten()))
+    }
+
+    /// Returns `true` if the sidecar replaces the client's signature at every site, so that it can change the range.
+    fn is_signed_by_own_site(&self) -> bool {
+        self.cache.signed_sites.is_some()
+            && self.upstream_request.is_signed_by_sidecar()
+            && !self.request().is_presigned_url()
+    }
+
+    /// Returns the size of the object that the response describes.
+    fn response_object_size(&self) -> Option<u64> {
+        match (self.request().method, self.response.status) {
+            (Method::Head, 200) => parse_header(&self.response.fields, "content-length"),
+            _ => body_range(self.response).map(|(_, size)| size),
+        }
+    }
+
     fn request(&self) -> &'a RequestHead {
         self.upstream_request.request
     }
 
-    fn record_hit(&self, result: CacheResult) {
-        self.cache.record_result(&self.client.context, result);
+    fn record_result(&self, result: CacheResult) {
+        if self.prefetch_role != PrefetchRole::Prefetch {
+            self.cache.record_result(&self.client.context, result);
+        }
     }
 
     /// Records why the lookup failed, and why the origin's response is not stored.
     fn record_miss(&self, lookup: MissReason, uncacheable: Option<MissReason>) {
-        let context = &self.client.context;
-        self.cache.record_result(context, lookup.result());
-        self.cache.record_reason(context, lookup.most_specific(uncacheable, self.response.status));
+        self.record_result(lookup.result());
+        self.record_reason(lookup.most_specific(uncacheable, self.response.status));
     }
 
     /// Explains a request that the metric of results leaves out, because it is a write or got no response.
     fn record_uncounted(&self, reason: MissReason) {
         self.client.context.cache_result.set(Some(reason.result().name()));
-        self.cache.record_reason(&self.client.context, reason);
+        self.record_reason(reason);
+    }
+
+    fn record_reason(&self, reason: MissReason) {
+        if self.prefetch_role != PrefetchRole::Prefetch {
+            self.cache.record_reason(&self.client.context, reason);
+        }
     }
 
     fn wants_only_cached(&self) -> bool {
@@ -287,14 +379,11 @@ impl<'a> CacheForwarder<'a> {
         self.cache.range_readers.admit(reader, request, self.response, is_confirmed, written_at)
     }
 
-    async fn send_to_origin(&mut self) -> Result<UpstreamExchange, ForwardError> {
+    async fn send_to_origin(&mut self) -> Result<UpstreamExchange> {
         self.send(self.upstream_request).await
     }
 
-    async fn send(
-        &mut self,
-        upstream_request: UpstreamRequest<'_>,
-    ) -> Result<UpstreamExchange, ForwardError> {
+    async fn send(&mut self, upstream_request: UpstreamRequest<'_>) -> Result<UpstreamExchange> {
         let started_at = Instant::now();
         let pinned = self.pinned_connection.take();
         let transfer = Transfer {
@@ -306,6 +395,10 @@ impl<'a> CacheForwarder<'a> {
         let exchange = read::fetch(self.upstream, transfer, pinned, FetchMode::Once).await?;
         self.storage.latency.record_origin_response(started_at.elapsed());
         self.has_origin_responded = true;
+        self.cache.pace.record_status(self.response.status, Instant::now());
+        if self.request().method != Method::Other {
+            self.cache.pace.record_latency(started_at.elapsed());
+        }
         if self.grant_lifetime.is_some() && self.request().method != Method::Other && !self.has_part_etag() {
             self.report_if_immutable_object_changed();
             self.cache.grants.observe_version(self.primary_key, self.response);

@@ -12,7 +12,7 @@ use std::{ops::Range, rc::Rc, sync::Arc};
 use futures::future::join_all;
 use sidecar_http_types::message::ResponseHead;
 
-use super::{CacheForwarder, serve::PendingRead};
+use super::{CacheForwarder, PrefetchRole, serve::PendingRead};
 use crate::{
     cache::{
         compose::{self, CachedResponseParts},
@@ -22,11 +22,12 @@ use crate::{
         storage::{CacheFillTap, ReadMode, StoredSpans},
         stripes::STRIPE_HEADER,
     },
-    metrics::CacheResult,
+    metrics::{AddedRequest, CacheResult},
     upstream::{
-        ForwardError, UpstreamExchange,
+        Result, UpstreamExchange,
         read::{
-            BackgroundClient, BodyPlan, MIN_SPAN_BYTES, OpenResponse, Pause, ResumePlan, SpanKind, body_range,
+            BackgroundClient, BodyPlan, CacheScope, Event, MIN_SPAN_BYTES, OpenResponse, Pause, ResumePlan,
+            SpanKind, body_range,
         },
     },
 };
@@ -44,7 +45,7 @@ pub(super) const PART_ONLY_STATUSES: [u16; 5] = [206, 400, 412, 416, 501];
 impl CacheForwarder<'_> {
     /// Requests the gaps. Unless the fill key signs them, the first response also authorizes the read. Returns `None`
     /// if the request must be forwarded unchanged.
-    pub(super) async fn fetch_gaps(&mut self) -> Result<Option<UpstreamExchange>, ForwardError> {
+    pub(super) async fn fetch_gaps(&mut self) -> Result<Option<UpstreamExchange>> {
         let Some(record) = self.select_record().filter(|record| !self.is_open_range(record)) else {
             return Ok(None);
         };
@@ -102,6 +103,7 @@ impl CacheForwarder<'_> {
         first: UpstreamExchange,
     ) -> Option<(UpstreamExchange, bool)> {
         first.record_status(self.response.status);
+        self.cache.counters.record_added_requests(AddedRequest::Piece, gaps.len() as u64 - 1);
         let background = BackgroundClient::new(self.upstream, self.upstream_request, self.client);
         let requests = join_all(gaps[1..].iter().map(|gap| background.request_part(&plan.resume, gap)));
         let answers = self.client.deadlines.with_total_timeout(requests).await?;
@@ -167,7 +169,7 @@ impl CacheForwarder<'_> {
                 self.apply_revalidation(&record, self.response);
                 self.record_grant(self.response);
                 self.response.add_header("Cache-Status", compose::STATUS_BODY_FROM_STORE);
-                self.record_hit(CacheResult::Hit);
+                self.record_result(CacheResult::Hit);
                 return exchange;
             }
             let draft = self.origin_resume_plan(&origin).map(|resume| self.plan_body(&record, resume));
@@ -191,11 +193,13 @@ impl CacheForwarder<'_> {
     ) -> UpstreamExchange {
         let planned = self
             .origin_resume_plan(&origin)
+            .filter(|_| self.prefetch_role != PrefetchRole::Prefetch)
             .and_then(|resume| Some((resume, self.confirmed_record(self.response)?)));
         let Some((resume, record)) = planned else { return origin.with_body_tap(fill) };
         let range = resume.range.clone();
         let (mut plan, spans) = self.plan_body(&record, resume);
         fill.iter().for_each(|fill| spans.adopt(fill));
+        self.split_after_response(&mut plan, &spans);
         origin.record_status(self.response.status);
         plan.add_response(OpenResponse::new(origin.with_body_tap(fill), range, self.response.keep_alive));
         UpstreamExchange::from_plan(plan, &self.cache.counters)
@@ -223,20 +227,17 @@ impl CacheForwarder<'_> {
     ) -> (BodyPlan, Rc<StoredSpans>) {
         let local = self.local_part(&record.version, resume.range.clone());
         let spans = Rc::new(StoredSpans::new(self.storage, record, &self.cache.counters, local.clone()));
-        let mut plan = BodyPlan::new(resume, local.start);
-        plan.cache = Some(Rc::clone(&spans) as _);
-        plan.planner.local_end = local.end;
-        plan.planner.read_start -= self.striped_read.map_or(0, |read| read.sent_bytes.min(local.start));
+        let fits_disk =
+            self.storage.max_parallel_fill_bytes().is_some_and(|max| local.end - local.start <= max);
+        let scope = CacheScope {
+            end: local.end,
+            earlier_bytes: self.striped_read.map_or(0, |read| read.sent_bytes),
+            block_object_size: fits_disk.then_some(record.version.size),
+        };
+        let mut plan = BodyPlan::new(resume, local.start, Some((Rc::clone(&spans) as _, scope)));
         if local.end < plan.resume.range.end {
-            plan.planner.boundary = local.end;
+            plan.planner.apply(Event::Boundary(local.end));
             plan.pause = Pause::Close;
-        }
-        if self
-            .storage
-            .max_parallel_fill_bytes()
-            .is_some_and(|max_bytes| local.end - local.start <= max_bytes)
-        {
-            plan.planner.allow_blocks(record.version.size);
         }
         (plan, spans)
     }

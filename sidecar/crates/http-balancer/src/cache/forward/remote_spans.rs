@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, ops::Range};
 
-use futures::{FutureExt, future::LocalBoxFuture};
+use futures::FutureExt;
 
 use super::remote_stripes::GroupRead;
 use crate::{
@@ -13,8 +13,8 @@ use crate::{
         stripes::{PAUSE_HEADER, parse_offset, pause_header_line, voucher_header_line},
     },
     upstream::{
-        ForwardError,
-        read::{Handover, MIN_SPAN_BYTES, NextStripes, OpenResponse, ResumePlan, Transfer},
+        Result,
+        read::{Handover, MIN_SPAN_BYTES, NextStripes, OpenFuture, OpenResponse, ResumePlan, Transfer},
     },
 };
 
@@ -36,7 +36,7 @@ impl RemoteSpans {
         offset: u64,
         resume: &ResumePlan,
         mut transfer: Transfer<'_>,
-    ) -> Result<Handover, ForwardError> {
+    ) -> Result<Handover> {
         let rest = offset..resume.range.end;
         // Only a member sees this request, so it can change a signed range.
         let unsigned = resume.clone().with_free_range();
@@ -61,7 +61,7 @@ impl RemoteSpans {
         lines: &str,
         must_be_stored: bool,
         Transfer { client, upload, request, response }: &mut Transfer<'_>,
-    ) -> Result<Option<OpenResponse>, ForwardError> {
+    ) -> Result<Option<OpenResponse>> {
         let group = &self.read.client;
         let start = if resume.is_range_signed { resume.range.start } else { rest.start };
         let range = RequestedRange::FirstToLast(start, Some(rest.end.min(start + MIN_SPAN_BYTES) - 1));
@@ -86,12 +86,7 @@ impl RemoteSpans {
 }
 
 impl NextStripes for RemoteSpans {
-    fn open<'a>(
-        &'a mut self,
-        offset: u64,
-        resume: &'a ResumePlan,
-        transfer: Transfer<'a>,
-    ) -> LocalBoxFuture<'a, Result<Handover, ForwardError>> {
+    fn open<'a>(&'a mut self, offset: u64, resume: &'a ResumePlan, transfer: Transfer<'a>) -> OpenFuture<'a> {
         self.advance_to(offset, resume, transfer).boxed_local()
     }
 }

@@ -6,7 +6,7 @@
 
 use std::{net::SocketAddr, ops::Range, pin::pin, rc::Rc, sync::Arc};
 
-use futures::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
+use futures::{FutureExt, StreamExt, stream};
 use sidecar_http_types::message::{RequestEdits, ResponseHead};
 use sidecar_s3_cache::CacheKey;
 
@@ -21,8 +21,9 @@ use crate::{
     },
     stream::BufferedStream,
     upstream::{
-        Attempt, AttemptError, ForwardError, SlowResponseAction, Upstream, UpstreamExchange, UpstreamRequest,
-        read::{Handover, NextStripes, OpenResponse, ResumePlan, Transfer},
+        Attempt, AttemptError, ForwardError, Result, SlowResponseAction, Upstream, UpstreamExchange,
+        UpstreamRequest,
+        read::{Handover, NextStripes, OpenFuture, OpenResponse, ResumePlan, Transfer},
     },
 };
 
@@ -68,7 +69,7 @@ impl GroupRead {
         Transfer { client, upload, request, response }: Transfer<'_>,
         lines: &str,
         forward_interim: bool,
-    ) -> Result<Option<UpstreamExchange>, ForwardError> {
+    ) -> Result<Option<UpstreamExchange>> {
         let signature = self.sign(&request).await;
         if self.signed_for.is_some() && signature.is_none() {
             return Ok(None);
@@ -140,7 +141,7 @@ impl RemoteStripes {
         offset: u64,
         resume: &ResumePlan,
         mut transfer: Transfer<'_>,
-    ) -> Result<Handover, ForwardError> {
+    ) -> Result<Handover> {
         let stripe_end = self.stripe_at(offset, resume).end;
         let mut handover = Handover { responses: Vec::new(), is_complete: false, stripe_end };
         self.opened.retain(|stripe| stripe.start >= offset);
@@ -203,7 +204,7 @@ impl RemoteStripes {
         sent_bytes: u64,
         resume: &ResumePlan,
         Transfer { client, upload, request, response }: &mut Transfer<'_>,
-    ) -> Result<Option<OpenResponse>, ForwardError> {
+    ) -> Result<Option<OpenResponse>> {
         let group = &self.read.client;
         let chosen = async {
             let (member, is_complete) = self.find_owner(start, resume).await?;
@@ -237,12 +238,7 @@ impl RemoteStripes {
 }
 
 impl NextStripes for RemoteStripes {
-    fn open<'a>(
-        &'a mut self,
-        offset: u64,
-        resume: &'a ResumePlan,
-        transfer: Transfer<'a>,
-    ) -> LocalBoxFuture<'a, Result<Handover, ForwardError>> {
+    fn open<'a>(&'a mut self, offset: u64, resume: &'a ResumePlan, transfer: Transfer<'a>) -> OpenFuture<'a> {
         self.advance_to(offset, resume, transfer).boxed_local()
     }
 }

@@ -10,7 +10,7 @@ use sidecar_http_types::message::{Method, ResponseHead};
 use sidecar_s3_cache::PendingLookup;
 use tokio::time::timeout;
 
-use super::CacheForwarder;
+use super::{CacheForwarder, PrefetchRole};
 use crate::{
     cache::{
         answer::Answer,
@@ -25,7 +25,7 @@ use crate::{
     stream::CachedBodyStream,
     upstream::{
         UpstreamExchange,
-        read::{SpanKind, Spans, can_use_if_match},
+        read::{Event, SpanKind, Spans, can_use_if_match},
     },
 };
 
@@ -185,7 +185,7 @@ impl CacheForwarder<'_> {
             return None;
         }
         self.response.parse(&text, request).ok()??;
-        self.record_hit(CacheResult::Fresh);
+        self.record_result(CacheResult::Fresh);
         Some(UpstreamExchange::from_cache(CachedBodyStream::Buffered(None), &self.cache.counters))
     }
 
@@ -266,7 +266,7 @@ impl CacheForwarder<'_> {
                 }
             }
         }
-        self.record_hit(result);
+        self.record_result(result);
         Some(exchange)
     }
 
@@ -275,15 +275,20 @@ impl CacheForwarder<'_> {
         &self,
         record: &Arc<ObjectRecord>,
         answer: &Answer,
-        read: BodyRead,
+        mut read: BodyRead,
     ) -> Option<UpstreamExchange> {
+        if self.prefetch_role != PrefetchRole::None {
+            let can_resume = !self.has_origin_responded && self.resume_plan(record).is_some();
+            read =
+                read.for_prefetched_bytes(if can_resume { self.prefetch_timeout() } else { Duration::MAX });
+        }
         let cached = read.range.clone();
         let needs_fill = read.needs_fill();
         let opened = pin!(self.storage.open_body(&self.key, record, read));
         let (body, fill) = self.client.deadlines.with_total_timeout(opened).await??;
         let exchange = UpstreamExchange::from_cache(body, &self.cache.counters).with_body_tap(fill);
         let is_complete = cached == answer.body_range(record.version.size);
-        if is_complete && !needs_fill {
+        if is_complete && (!needs_fill || self.prefetch_role == PrefetchRole::Prefetch) {
             return Some(exchange);
         }
         let resume =
@@ -294,7 +299,7 @@ impl CacheForwarder<'_> {
             // The download must stay open even if this read times out on it.
             spans.find_span(cached.clone(), SpanKind::Shared);
         }
-        plan.planner.boundary = cached.end;
+        plan.planner.apply(Event::Boundary(cached.end));
         plan.first_span = Some((exchange, cached.end));
         Some(UpstreamExchange::from_plan(plan, &self.cache.counters))
     }

@@ -15,7 +15,7 @@ use crate::{
         revocations::WriteGuard,
         write_scope::{self, WriteScope},
     },
-    upstream::{ForwardError, UpstreamExchange},
+    upstream::{Result, UpstreamExchange},
 };
 
 /// Headers that announce a compressed or chunk-signed body, in which names cannot be read.
@@ -23,10 +23,7 @@ const ENCODING_HEADERS: [&str; 2] = ["content-encoding", "x-amz-decoded-content-
 
 impl CacheForwarder<'_> {
     /// Forwards the request unchanged and, if it succeeds, evicts the objects it modified.
-    pub(super) async fn handle_write(
-        &mut self,
-        action: CacheAction,
-    ) -> Result<UpstreamExchange, ForwardError> {
+    pub(super) async fn handle_write(&mut self, action: CacheAction) -> Result<UpstreamExchange> {
         let max_len = match action {
             CacheAction::BatchDelete => deletion::MAX_BODY_BYTES,
             CacheAction::FormUpload => form::MAX_BODY_BYTES,
@@ -42,6 +39,7 @@ impl CacheForwarder<'_> {
         if let Some(guard) = guard.as_mut().filter(|_| action == CacheAction::Write) {
             guard.revoke(self.write_scope(action, &[], &[]));
         }
+        let upload_step = self.start_upload_step();
         let exchange = self.send_to_origin().await?;
         let names = self.names_in_body(action, &body.bytes());
         if let Some(guard) = &mut guard {
@@ -50,7 +48,11 @@ impl CacheForwarder<'_> {
         if (200..400).contains(&self.response.status) {
             self.modified_keys(action, &names).into_iter().for_each(|key| self.cache.record_write(key));
         }
-        Ok(exchange.with_body_tap(guard))
+        let mut exchange = exchange.with_body_tap(guard);
+        if let Some(tap) = upload_step.and_then(|step| self.finish_upload_step(step)) {
+            exchange.add_body_tap(Box::new(tap));
+        }
+        Ok(exchange)
     }
 
     fn names_in_body(&self, action: CacheAction, body: &[u8]) -> Vec<String> {

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use crds::names::cache_zones::{OWN_ZONE, TARGET_HEADER};
 use futures::{
     FutureExt, StreamExt,
     future::{LocalBoxFuture, join_all},
@@ -28,7 +29,7 @@ use tokio::{
 use super::{
     CacheGroup,
     members::{Availability, Member},
-    protocol::{EtagDigest, Lookup, MemberError, Reply, parse_disk_id},
+    protocol::{EtagDigest, Lookup, MemberError, Reply, parse_disk_id, parse_zone},
 };
 use crate::{
     cache::{CacheRequest, request::RequestedRange, stripes::parse_vouchers},
@@ -49,8 +50,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 
 pub(crate) struct GroupClient {
     pub(in crate::cache) group: Arc<CacheGroup>,
+    /// Replaces this sidecar's zone, for a read that warms another.
+    pub(in crate::cache) target_zone: Option<Arc<str>>,
     /// Oldest first.
-    idle: RefCell<VecDeque<IdleConnection>>,
+    idle: Rc<RefCell<VecDeque<IdleConnection>>>,
 }
 
 struct IdleConnection {
@@ -69,7 +72,29 @@ pub(in crate::cache) struct MemberResponse {
 
 impl GroupClient {
     pub(crate) fn new(group: &Arc<CacheGroup>) -> Rc<Self> {
-        Rc::new(Self { group: Arc::clone(group), idle: RefCell::default() })
+        Rc::new(Self { group: Arc::clone(group), target_zone: None, idle: Rc::default() })
+    }
+
+    /// Returns a client for the zone that `request` names, or `None` for an ordinary read.
+    pub(in crate::cache) fn for_target_zone(&self, request: &RequestHead) -> Option<Rc<Self>> {
+        let zone = str::from_utf8(request.fields.get(TARGET_HEADER)?).ok()?;
+        (self.group.zones.is_separate && zone != OWN_ZONE).then(|| {
+            let group = Arc::clone(&self.group);
+            Rc::new(Self { group, target_zone: Some(zone.into()), idle: Rc::clone(&self.idle) })
+        })
+    }
+
+    fn zone(&self) -> Option<Arc<str>> {
+        self.target_zone.clone().or_else(|| self.group.zones.home_zone(&self.group.members))
+    }
+
+    /// Returns the zones that have a copy besides this sidecar's.
+    pub(in crate::cache) async fn other_zones(self: &Rc<Self>) -> Vec<Arc<str>> {
+        if !self.group.zones.is_separate {
+            return Vec::new();
+        }
+        self.identify_members().await;
+        self.group.zones.other_zones(&self.group.members).into_iter().collect()
     }
 
     pub(in crate::cache) async fn connect_to(
@@ -90,9 +115,9 @@ impl GroupClient {
         lookup: Lookup,
         stripe_bytes: u64,
     ) -> Option<(Arc<Member>, Option<EtagDigest>)> {
-        self.group.members.wait_until_joined().await;
         self.identify_members().await;
-        let mut ranked = self.group.members.rank(lookup.placement_hash());
+        let zone = self.zone();
+        let mut ranked = self.group.members.rank(lookup.placement_hash(), zone.as_deref());
         let rotation = lookup.rotation(stripe_bytes).checked_rem(ranked.len())?;
         ranked.rotate_left(rotation);
         let mut candidates = ranked.into_iter().filter(|member| self.is_usable(member));
@@ -101,7 +126,8 @@ impl GroupClient {
             let members: Vec<_> = candidates.by_ref().take(count).collect();
             let replies = join_all(members.iter().map(|member| self.ask(member, lookup))).await;
             for (member, reply) in members.into_iter().zip(replies) {
-                match reply {
+                // The reply may have been the first to name the member's zone.
+                match reply.filter(|_| member.may_be_in(zone.as_deref())) {
                     Some(Reply::Held(complete)) => return Some((member, complete)),
                     Some(Reply::NotHeld) => willing = willing.or(Some((member, None))),
                     _ => {}
@@ -128,13 +154,18 @@ impl GroupClient {
         }
     }
 
-    /// Asks new members for the IDs of their disks, so that they keep their rank when their address changes.
+    /// Asks new members for the IDs of their disks, so that they keep their rank when their address changes, and
+    /// for the zones that discovery does not know.
     async fn identify_members(self: &Rc<Self>) {
-        let is_new = |member: &&Arc<Member>| !member.is_identified() && self.is_usable(member);
-        let members = self.group.members.current();
+        self.group.members.wait_until_joined().await;
+        let members = self.group.members.in_zone(self.zone().as_deref());
         // The members of a policy either all have IDs or all lack them.
         let may_have_ids = self.group.is_reader || self.group.disk_id().is_some();
-        if may_have_ids && members.iter().any(|member| is_new(&member)) {
+        let is_new = |member: &&Arc<Member>| {
+            let needs_zone = self.group.zones.is_separate && member.zone().is_none();
+            (may_have_ids || needs_zone) && !member.is_identified() && self.is_usable(member)
+        };
+        if members.iter().any(|member| is_new(&member)) {
             // Concurrent reads wait for one round of handshakes instead of starting their own.
             let _guard = self.group.identification.lock().await;
             stream::iter(members.iter().filter(is_new))
@@ -169,7 +200,7 @@ impl GroupClient {
     /// Returns `None` if the member has failed.
     async fn ask(&self, member: &Arc<Member>, lookup: Lookup) -> Option<Reply> {
         if member.is_local {
-            member.identify(self.group.disk_id());
+            member.identify(self.group.disk_id(), self.group.zones.configured_zone.as_deref());
             return Some(self.group.answer(lookup).await);
         }
         let asking = async {
@@ -240,10 +271,8 @@ impl GroupClient {
         };
         stream.consume(length);
         let reply = Reply::parse(&response).ok_or_else(invalid)?;
-        if reply == Reply::OtherGroup {
-            return Err(MemberError::OtherGroup);
-        }
-        member.identify(parse_disk_id(&response));
+        (reply != Reply::OtherGroup).ok_or(MemberError::OtherGroup)?;
+        member.identify(parse_disk_id(&response), parse_zone(&response));
         if response.keep_alive {
             self.checkin(member, stream);
         }
@@ -271,7 +300,7 @@ impl GroupClient {
 
     /// Returns `true` if connections are idle, or a request or ping holds another reference and may return one.
     pub(crate) fn needs_sweep(self: &Rc<Self>) -> bool {
-        !self.idle.borrow().is_empty() || Rc::strong_count(self) > 1
+        !self.idle.borrow().is_empty() || Rc::strong_count(self) > 1 || Rc::strong_count(&self.idle) > 1
     }
 
     pub(crate) fn evict_idle(&self) {

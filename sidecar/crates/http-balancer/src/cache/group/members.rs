@@ -16,7 +16,7 @@ use crds::{
 };
 use parking_lot::Mutex;
 use sidecar_core::{
-    balance::{BackendSet, stable_hash},
+    balance::{BackendSet, Endpoint, stable_hash},
     discovery::BackendSetReceiver,
 };
 use sidecar_net::is_local_address;
@@ -56,6 +56,10 @@ struct Snapshot {
 pub(in crate::cache) struct Member {
     pub(in crate::cache) address: SocketAddr,
     pod_uid: Option<Arc<str>>,
+    /// The zone in the member's EndpointSlice.
+    listed_zone: Option<Arc<str>>,
+    /// The zone in the member's last reply, which is all that is known of an address or a DNS name.
+    announced_zone: Mutex<Option<Arc<str>>>,
     /// Whether the member is this sidecar.
     pub(in crate::cache) is_local: bool,
     address_hash: u64,
@@ -112,9 +116,12 @@ impl MemberList {
                 if endpoint.service.is_some() {
                     address.set_port(self.port);
                 }
-                Some(match known.get(&address).filter(|member| member.pod_uid == endpoint.pod_uid) {
+                let unchanged = known.get(&address).filter(|member| {
+                    member.pod_uid == endpoint.pod_uid && member.listed_zone == endpoint.zone_name
+                });
+                Some(match unchanged {
                     Some(member) => Arc::clone(member),
-                    None => Arc::new(self.new_member(address, endpoint.pod_uid.clone())),
+                    None => Arc::new(self.new_member(address, endpoint)),
                 })
             });
             *snapshot = Snapshot { members: members.collect(), endpoints };
@@ -133,11 +140,13 @@ impl MemberList {
         Arc::clone(&snapshot.members)
     }
 
-    fn new_member(&self, address: SocketAddr, pod_uid: Option<Arc<str>>) -> Member {
+    fn new_member(&self, address: SocketAddr, endpoint: &Endpoint) -> Member {
         let is_own_ip = self.own_ip.map_or_else(|| is_local_address(address.ip()), |own| own == address.ip());
         Member {
             address,
-            pod_uid,
+            pod_uid: endpoint.pod_uid.clone(),
+            listed_zone: endpoint.zone_name.clone(),
+            announced_zone: Mutex::default(),
             is_local: !self.is_reader && is_own_ip && address.port() == self.port,
             address_hash: stable_hash(address.to_string().as_bytes()),
             id: AtomicU64::new(0),
@@ -148,15 +157,24 @@ impl MemberList {
     pub(super) async fn wait_until_joined(&self) {
         let mut changes = self.endpoints.clone();
         while Instant::now() < self.join_deadline
-            && !self.current().iter().any(|member| member.is_local || self.is_static || self.is_reader)
+            && !self.has_joined()
             && matches!(timeout_at(self.join_deadline, changes.changed()).await, Ok(Ok(())))
         {}
     }
 
-    /// Orders the members by rendezvous hashing. The first is the owner. The next ones were the owners before it
-    /// joined, and take over when it fails.
-    pub(super) fn rank(&self, placement_hash: u64) -> Vec<Arc<Member>> {
-        let mut members = self.current().to_vec();
+    pub(super) fn has_joined(&self) -> bool {
+        self.current().iter().any(|member| member.is_local || self.is_static || self.is_reader)
+    }
+
+    /// Returns the members that [may be in](Member::may_be_in) `zone`.
+    pub(super) fn in_zone(&self, zone: Option<&str>) -> Vec<Arc<Member>> {
+        self.current().iter().filter(|member| member.may_be_in(zone)).cloned().collect()
+    }
+
+    /// Orders the members of `zone` by rendezvous hashing. The first is the owner. The next ones were the owners
+    /// before it joined, and take over when it fails.
+    pub(super) fn rank(&self, placement_hash: u64, zone: Option<&str>) -> Vec<Arc<Member>> {
+        let mut members = self.in_zone(zone);
         members
             .sort_by_cached_key(|member| stable_hash(&(member.rank_hash() ^ placement_hash).to_be_bytes()));
         members
@@ -172,7 +190,18 @@ impl Member {
         self.id.load(Relaxed) != 0
     }
 
-    pub(super) fn identify(&self, disk_id: Option<u64>) {
+    pub(super) fn zone(&self) -> Option<Arc<str>> {
+        self.listed_zone.clone().or_else(|| self.announced_zone.lock().clone())
+    }
+
+    /// Returns `false` only if both zones are known and differ. A member of unknown zone stays in use, because it may
+    /// only be waiting for its upgrade.
+    pub(super) fn may_be_in(&self, zone: Option<&str>) -> bool {
+        zone.is_none_or(|zone| self.zone().is_none_or(|own| *own == *zone))
+    }
+
+    pub(super) fn identify(&self, disk_id: Option<u64>, zone: Option<&str>) {
+        *self.announced_zone.lock() = zone.map(Arc::from);
         self.id.store(disk_id.unwrap_or(self.address_hash), Relaxed);
     }
 

@@ -11,6 +11,7 @@ mod members;
 mod protocol;
 mod reserved_stripes;
 mod tls;
+mod zones;
 
 use std::{
     net::SocketAddr,
@@ -33,6 +34,7 @@ pub(super) use self::{
 pub(crate) use self::{
     client::GroupClient,
     protocol::{Lookup, MemberError, Reply},
+    zones::ZonePolicy,
 };
 use self::{members::MemberList, protocol::GroupId, tls::GroupTls};
 pub(crate) use super::stripes::MEMBER_HEADERS;
@@ -58,6 +60,7 @@ pub(crate) struct CacheGroup {
     pub(crate) id: GroupId,
     pub(crate) cache: Arc<HttpCacheLayer>,
     pub(crate) tls: GroupTls,
+    pub(crate) zones: ZonePolicy,
     members: MemberList,
     /// Held while new members are asked for their IDs.
     identification: tokio::sync::Mutex<()>,
@@ -72,6 +75,7 @@ impl CacheGroup {
         listener: &str,
         cache: &Arc<HttpCacheLayer>,
         endpoints: BackendSetReceiver,
+        zones: ZonePolicy,
         tls: &TlsStore,
     ) -> Result<Option<Self>, Problem> {
         let Some(settings) = &cache.settings.group else { return Ok(None) };
@@ -83,6 +87,7 @@ impl CacheGroup {
             id: GroupId::new(listener, name, &cache.storage.origin.backends_digest, cache.signs_as_pod()),
             cache: Arc::clone(cache),
             tls: GroupTls::new(settings, tls)?,
+            zones,
             members: MemberList::new(settings, is_reader, endpoints),
             identification: tokio::sync::Mutex::default(),
             unshared_keys: Map::new(MAX_UNSHARED_KEYS),
@@ -101,6 +106,11 @@ impl CacheGroup {
     /// Returns this sidecar's address among the members.
     pub(super) fn local_address(&self) -> Option<SocketAddr> {
         self.members.current().iter().find(|member| member.is_local).map(|member| member.address)
+    }
+
+    /// Returns the members that this sidecar's reads may go to.
+    fn nearby_members(&self) -> Vec<Arc<Member>> {
+        self.members.in_zone(self.zones.home_zone(&self.members).as_deref())
     }
 
     /// Returns whether this sidecar has the bytes or is downloading them, or whether it can vouch for a read.
@@ -175,7 +185,7 @@ impl CacheGroup {
     }
 
     fn striped_read(&self, id: ReadId) -> StripedRead {
-        StripedRead::new(id, self.max_fill_bytes(), self.members.current().len())
+        StripedRead::new(id, self.max_fill_bytes(), self.nearby_members().len())
     }
 
     pub(super) fn stripe_bytes(&self) -> u64 {
@@ -217,11 +227,18 @@ impl CacheGroup {
     }
 
     pub(crate) fn usable_member_count(&self) -> usize {
-        self.members.current().iter().filter(|member| !member.has_failed()).count()
+        self.nearby_members().iter().filter(|member| !member.has_failed()).count()
     }
 
     pub(crate) fn problem(&self) -> Option<SidecarProblem> {
-        let members = self.members.current();
+        self.member_problem().or_else(|| {
+            let context = format!("listener {} cannot use its cache group by zone", self.listener);
+            Some(degraded(&self.listener, self.zones.problem(&self.members)?.with_context(context)))
+        })
+    }
+
+    fn member_problem(&self) -> Option<SidecarProblem> {
+        let members = self.nearby_members();
         let is_alone = members.iter().all(|member| member.is_local || member.has_failed());
         members.iter().find_map(|member| match member.lasting_error()? {
             error if self.is_expected(&error) => None,

@@ -3,8 +3,8 @@
 //! Every request has [`GROUP_HEADER`] with the group's ID. A GET or HEAD is a client's read.
 //! `OPTIONS /KEY` with an optional
 //! `Range` is a [`Lookup`], which carries no credentials. A response with that header is a [`Reply`]. It
-//! names the member's disk in [`DISK_HEADER`], unless the disk ends with its pod. A member ignores headers that it does
-//! not know.
+//! names the member's disk in [`DISK_HEADER`], unless the disk ends with its pod, and its zone in [`ZONE_HEADER`]. A
+//! member ignores headers that it does not know.
 
 use std::io;
 
@@ -23,6 +23,7 @@ use crate::cache::{
 };
 
 const DISK_HEADER: &str = "sidecar-cache-disk";
+const ZONE_HEADER: &str = "sidecar-cache-zone";
 /// The [`EtagDigest`] in a reply.
 const VERSION_HEADER: &str = "sidecar-cache-version";
 
@@ -188,15 +189,17 @@ impl Reply {
         }
     }
 
-    pub(crate) fn to_local_reply(self, disk_id: Option<u64>) -> LocalReply {
+    pub(crate) fn to_local_reply(self, disk_id: Option<u64>, zone: Option<&str>) -> LocalReply {
         let disk_line = disk_id.map(|id| format!("{DISK_HEADER}: {id}\r\n")).unwrap_or_default();
+        let zone_line = zone.map(|zone| format!("{ZONE_HEADER}: {zone}\r\n")).unwrap_or_default();
         let version_line = match self {
             Self::Held(Some(version)) | Self::Authorized(version) => {
                 format!("{VERSION_HEADER}: {}\r\n", hex::encode(version.0))
             }
             _ => String::new(),
         };
-        let extra_headers = format!("{GROUP_HEADER}: {}\r\n{disk_line}{version_line}", self.name());
+        let extra_headers =
+            format!("{GROUP_HEADER}: {}\r\n{disk_line}{zone_line}{version_line}", self.name());
         LocalReply { extra_headers, ..LocalReply::ok("text/plain", String::new()) }
     }
 
@@ -217,6 +220,10 @@ impl Reply {
 
 pub(super) fn parse_disk_id(reply: &ResponseHead) -> Option<u64> {
     parse_header(&reply.fields, DISK_HEADER)
+}
+
+pub(super) fn parse_zone(reply: &ResponseHead) -> Option<&str> {
+    str::from_utf8(reply.fields.get(ZONE_HEADER)?).ok()
 }
 
 impl From<io::Error> for MemberError {

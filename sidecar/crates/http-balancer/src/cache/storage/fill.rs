@@ -8,7 +8,7 @@ use crate::stream::BodyTap;
 
 pub(in crate::cache) struct CacheFillTap {
     bucket: Option<Fill>,
-    pub(super) disk: Option<DiskFill>,
+    pub(in crate::cache) disk: Option<DiskFill>,
 }
 
 impl CacheFillTap {

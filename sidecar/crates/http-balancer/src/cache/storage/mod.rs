@@ -10,6 +10,7 @@ mod registry;
 mod spans;
 #[cfg(test)]
 mod tests;
+mod uploads;
 
 use std::{
     io,
@@ -174,11 +175,11 @@ impl Storage {
     }
 
     /// Returns the bucket tier once it is open.
-    fn bucket(&self) -> Option<&Arc<Cache>> {
+    pub(super) fn bucket(&self) -> Option<&Arc<Cache>> {
         self.bucket.as_ref()?.get()
     }
 
-    fn disk(&self) -> Option<&DiskCache> {
+    pub(super) fn disk(&self) -> Option<&DiskCache> {
         self.disk.as_ref()?.as_ref().ok().map(|tier| &*tier.cache)
     }
 

@@ -1,6 +1,6 @@
 //! A read of one byte range, from whichever tier has it.
 
-use std::{future, ops::Range, pin::Pin};
+use std::{future, ops::Range, pin::Pin, time::Duration};
 
 use bytes::Bytes;
 use sidecar_s3_cache::{CacheRead, DiskRead};
@@ -38,6 +38,13 @@ impl BodyRead {
     /// Returns `true` if the read relies on another response, which is still being stored on the disk.
     pub(in crate::cache) fn needs_fill(&self) -> bool {
         matches!(&self.source, Source::Disk(read) if read.needs_fill())
+    }
+
+    /// Marks the first read of bytes that were stored for it, which does not show that they are in demand. It gives
+    /// up on their download after `stall_timeout` without progress.
+    pub(in crate::cache) fn for_prefetched_bytes(self, stall_timeout: Duration) -> Self {
+        let Source::Disk(read) = self.source else { return self };
+        Self { source: Source::Disk(read.without_counting_hits().with_stall_timeout(stall_timeout)), ..self }
     }
 
     /// Advances a read from the disk until `other` completes. A read from the bucket advances by itself.

@@ -116,10 +116,12 @@ impl FinalFlushes {
 }
 
 /// The registry of open caches. Clones share the same state.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_ctor::ctor)]
 pub struct CacheRegistry {
     metrics: CacheStoreMetrics,
+    #[ctor(default)]
     flushes: FinalFlushes,
+    #[ctor(default)]
     state: Arc<Mutex<RegistryState>>,
 }
 
@@ -135,10 +137,6 @@ struct RegistryState {
 }
 
 impl CacheRegistry {
-    pub fn new(metrics: CacheStoreMetrics) -> Self {
-        Self { metrics, flushes: FinalFlushes::default(), state: Arc::default() }
-    }
-
     /// Returns the problems of all caches in use, such as a failing store or missing keys.
     pub fn problems(&self) -> Vec<SidecarProblem> {
         let mut state = self.state.lock();

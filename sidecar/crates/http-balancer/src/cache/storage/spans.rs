@@ -14,7 +14,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{CacheFillTap, ReadMode, Source, Storage};
 use crate::{
     cache::record::ObjectRecord,
-    metrics::CacheCounters,
+    metrics::{AddedRequest, CacheCounters},
     stream::BodyTap,
     upstream::{
         UpstreamExchange,
@@ -139,7 +139,9 @@ impl SpanSource for StoredSpans {
 
     fn try_acquire_download(&self) -> Option<OwnedSemaphorePermit> {
         self.storage.disk().filter(|disk| disk.can_read_ahead())?;
-        Arc::clone(&self.storage.read_ahead_permits).try_acquire_owned().ok()
+        let permit = Arc::clone(&self.storage.read_ahead_permits).try_acquire_owned().ok()?;
+        self.counters.record_added_requests(AddedRequest::Piece, 1);
+        Some(permit)
     }
 
     fn follow_slow_downloads(&self) -> bool {

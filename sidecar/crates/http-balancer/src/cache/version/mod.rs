@@ -86,12 +86,8 @@ impl VersionMetadata {
         };
         let length = body_len(response).ok_or(or_status(MissReason::UnknownLength))?;
         // Check the size first, because this check is cheap and often rules out most responses.
-        if length < *policy.lengths.start() {
-            return Err(or_status(MissReason::TooSmall));
-        }
-        if length > *policy.lengths.end() {
-            return Err(or_status(MissReason::TooLarge));
-        }
+        (length >= *policy.lengths.start()).ok_or_else(|| or_status(MissReason::TooSmall))?;
+        (length <= *policy.lengths.end()).ok_or_else(|| or_status(MissReason::TooLarge))?;
         let weak_reason = or_status(if length == 0 { MissReason::TooSmall } else { MissReason::NoValidator });
         let is_strong = is_strong(response, length);
         let (range, size) = match is_strong {

@@ -146,10 +146,6 @@ impl Listener {
         self.socket.feeder()
     }
 
-    pub fn name(&self) -> &str {
-        &self.metrics.name
-    }
-
     /// Returns the bound address, with the actual port if port 0 was requested.
     pub fn address(&self) -> &Address {
         self.socket.address()
@@ -214,11 +210,11 @@ impl ListenerStatus for Listener {
         if let Some(routes) = filters.routes() {
             problems.extend(routes.problems(self.diagnosis.subject()));
         }
-        if let Some(signers) = filters.signers() {
+        if let Some(signers) = filters.signers.as_ref() {
             problems.extend(signers.problems(self.diagnosis.subject()));
         }
         problems.extend(filters.fill_key().and_then(|key| key.problem()));
-        problems.extend(filters.cache_group().and_then(|group| group.problem()));
+        problems.extend(filters.cache_group.as_ref().and_then(|group| group.problem()));
         problems
     }
 

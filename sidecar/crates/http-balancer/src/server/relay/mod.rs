@@ -66,11 +66,13 @@ pub(super) async fn relay_response(
     let is_upgrade = response.status == 101;
     // With HTTP/2 on either side, connection-based authentication covers only one request.
     let should_pin = exchange.connection.is_pinned_http1() && !client.stream.transport.is_downstream_http2();
+    // An upload ends with its response, and the connection with it. Only a stream is likely to outlast the upload.
+    let is_stream = response.status < 300 && response.framing == Framing::Chunked;
     let close = !is_upgrade
         && (!request.keep_alive
             || should_pin && !exchange.pinned_connection_stays_open(response)
             || framing == Framing::UntilClose
-            || upload.is_awaiting_continue()
+            || !upload.is_complete() && (upload.is_awaiting_continue() || !is_stream)
             || is_draining);
     if is_transparent && should_pin && !close {
         response.forward_keep_alive_hint();

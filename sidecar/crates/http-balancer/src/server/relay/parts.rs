@@ -32,8 +32,8 @@ use crate::{
     upstream::{
         Upstream, UpstreamExchange, UpstreamRequest,
         read::{
-            BackgroundClient, BodyPlan, FetchMode, NextStripes, OpenResponse, PartError, Pause, ResponseId,
-            ResumePlan, SpanKind, Step, Transfer, request_part,
+            BackgroundClient, BodyPlan, Event, FetchMode, NextStripes, OpenResponse, PartError, Pause,
+            ResponseId, ResumePlan, SpanKind, Step, Transfer, request_part,
         },
     },
 };
@@ -104,7 +104,7 @@ impl<'a> PartRelay<'a> {
         }
         drop((failed, download.take_tap()));
         let offset = resume.range.start + download.bytes_sent();
-        let plan = BodyPlan::new(resume.with_signers(self.upstream, self.request), offset);
+        let plan = BodyPlan::new(resume.with_signers(self.upstream, self.request), offset, None);
         self.relay(plan, inflight, close).await
     }
 
@@ -121,7 +121,10 @@ impl<'a> PartRelay<'a> {
         }
         let plan = RefCell::new(plan);
         let result = self.send_body_while_downloading(&plan).await;
-        plan.into_inner().hand_over_to_followers(self.client.deadlines.timeouts.idle);
+        let mut plan = plan.into_inner();
+        plan.timing.take().into_iter().for_each(|timing| timing.finish(result.is_ok(), Instant::now()));
+        plan.hand_over_to_followers(self.client.deadlines.timeouts.idle);
+        drop(plan);
         let mut last = match result {
             Ok(last) => last,
             Err(next) => return next,
@@ -137,7 +140,7 @@ impl<'a> PartRelay<'a> {
         let mut requests = FuturesUnordered::new();
         let mut sending = pin!(self.send_body(plan));
         poll_fn(|context| {
-            plan.borrow_mut().planner.end_pause(Instant::now());
+            plan.borrow_mut().planner.apply(Event::Resumed(Instant::now()));
             loop {
                 if let Poll::Ready(result) = sending.as_mut().poll(context) {
                     return Poll::Ready(result);
@@ -231,7 +234,7 @@ impl<'a> PartRelay<'a> {
         let mut plan = plan.borrow_mut();
         let position = plan.planner.position();
         let was_followed = plan.spans().find_span(position..position + 1, SpanKind::Stored).is_none();
-        plan.planner.record_cache_failure(span_end, was_followed);
+        plan.planner.apply(Event::CacheFailed { end: span_end, was_followed });
         self.is_resuming = true;
     }
 
@@ -289,10 +292,11 @@ impl<'a> PartRelay<'a> {
             plan.record_sent(id, end - pump.unread_len());
             let is_blocked = pump.is_blocked_on_sink(client);
             if is_from_backend {
-                plan.planner.record_pause(Instant::now(), !is_blocked && has_budget_remaining());
+                let is_waiting_for_origin = !is_blocked && has_budget_remaining();
+                plan.planner.apply(Event::Paused { at: Instant::now(), is_waiting_for_origin });
             }
             if plan.needs_unread_bytes() {
-                plan.planner.unread_bytes = client.transport.unread_bytes();
+                plan.planner.apply(Event::Unread(client.transport.unread_bytes()));
             }
             // A slow client must not hold up the readers that follow its download.
             let is_holding_up =
@@ -346,7 +350,7 @@ impl<'a> PartRelay<'a> {
             Err(PartError::FillKeyRejected) => {
                 let mut plan = plan.borrow_mut();
                 plan.resume.drop_fill_key();
-                plan.planner.pause_shortcuts(None);
+                plan.planner.apply(Event::ShortcutsPaused(None));
                 return Ok(());
             }
         };
@@ -364,7 +368,7 @@ impl<'a> PartRelay<'a> {
     async fn cross_boundary(&mut self, plan: &Plan) -> Result<(), NextAction> {
         let pause = mem::replace(&mut plan.borrow_mut().pause, Pause::Close);
         let end = plan.borrow().resume.range.end;
-        plan.borrow_mut().planner.boundary = end;
+        plan.borrow_mut().planner.apply(Event::Boundary(end));
         let pause = match pause {
             Pause::ForClient(mut members) => {
                 self.wait_for_client().await?;

@@ -10,11 +10,13 @@ use sidecar_http_types::message::{Framing, Trailers};
 
 use super::{fields, session::Http2Session};
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, getset::CopyGetters)]
 pub(crate) struct Http2BodyWriter {
     /// Bytes left to write, if known.
     remaining: Option<u64>,
-    end_stream_sent: bool,
+    /// Whether END_STREAM has been sent.
+    #[getset(get_copy = "pub(super)")]
+    is_finished: bool,
 }
 
 impl Http2BodyWriter {
@@ -24,12 +26,7 @@ impl Http2BodyWriter {
             Framing::Length(length) => Some(length),
             Framing::Chunked | Framing::UntilClose => None,
         };
-        Self { remaining, end_stream_sent: remaining == Some(0) }
-    }
-
-    /// Returns `true` if END_STREAM has been sent.
-    pub(super) fn is_finished(&self) -> bool {
-        self.end_stream_sent
+        Self { remaining, is_finished: remaining == Some(0) }
     }
 
     /// Declares that the body ends after `count` more bytes.
@@ -51,13 +48,13 @@ impl Http2BodyWriter {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let length = bytes.len() as u64;
-        if self.end_stream_sent || self.remaining.is_some_and(|remaining| remaining < length) {
+        if self.is_finished || self.remaining.is_some_and(|remaining| remaining < length) {
             return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
         }
         let written = ready!(session.poll_write(stream, context, bytes, self.remaining == Some(length)))?;
         if let Some(remaining) = &mut self.remaining {
             *remaining -= written as u64;
-            self.end_stream_sent = *remaining == 0;
+            self.is_finished = *remaining == 0;
         }
         Poll::Ready(Ok(written))
     }
@@ -70,13 +67,11 @@ impl Http2BodyWriter {
         stream: StreamId,
         trailers: &Trailers,
     ) -> io::Result<()> {
-        if self.end_stream_sent {
+        if self.is_finished {
             return Ok(());
         }
-        if self.remaining.is_some() {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        self.end_stream_sent = true;
+        self.remaining.is_none().ok_or(io::ErrorKind::InvalidData)?;
+        self.is_finished = true;
         if trailers.is_empty() {
             session.connection.send_data(stream, &[], true);
         } else {

@@ -48,8 +48,9 @@ const MAX_STREAM_ERRORS: u32 = 250;
 const MAX_ROUNDS_PER_POLL: usize = 16;
 
 /// An HTTP/2 connection to a backend.
-#[derive(Debug)]
+#[derive(Debug, getset::Getters)]
 pub(crate) struct Http2ClientConnection {
+    #[getset(get = "pub(crate)")]
     session: Rc<RefCell<Http2Session>>,
     is_tls: bool,
     /// Number of streams that are open or reserved.
@@ -77,7 +78,7 @@ pub(crate) struct Http2ClientConnection {
 /// Reserves one of a connection's concurrent streams until it is dropped.
 #[derive(Debug)]
 pub(crate) struct StreamPermit {
-    connection: Rc<Http2ClientConnection>,
+    pub(crate) connection: Rc<Http2ClientConnection>,
     acquired_at: Instant,
     /// The connection's response count when this permit was acquired.
     response_count_at_acquire: u64,
@@ -138,10 +139,6 @@ impl Http2ClientConnection {
             stream_released: RefCell::default(),
             _task: task,
         }))
-    }
-
-    pub(crate) fn session(&self) -> &RefCell<Http2Session> {
-        &self.session
     }
 
     pub(super) fn scheme(&self) -> &'static [u8] {
@@ -315,10 +312,6 @@ fn handshake_error(error: io::Error) -> io::Error {
 }
 
 impl StreamPermit {
-    pub(crate) fn connection(&self) -> &Rc<Http2ClientConnection> {
-        &self.connection
-    }
-
     /// Records that the upload is blocked by flow control.
     pub(crate) fn record_upload_blocked(&mut self) {
         if !std::mem::replace(&mut self.is_upload_blocked, true) {

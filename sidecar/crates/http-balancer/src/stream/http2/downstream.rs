@@ -19,10 +19,11 @@ use super::{
 };
 
 /// Reads requests from and writes responses to an HTTP/2 client, in place of a socket.
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub(crate) struct DownstreamStream {
     session: Rc<RefCell<Http2Session>>,
     slot: usize,
+    #[ctor(default)]
     request: Option<ActiveRequest>,
 }
 
@@ -37,10 +38,6 @@ struct ActiveRequest {
 }
 
 impl DownstreamStream {
-    pub(crate) fn new(session: Rc<RefCell<Http2Session>>, slot: usize) -> Self {
-        Self { session, slot, request: None }
-    }
-
     /// Ready when the next request has arrived.
     pub(crate) fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let mut session = self.session.borrow_mut();

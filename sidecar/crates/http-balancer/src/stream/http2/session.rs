@@ -43,7 +43,7 @@ thread_local! {
 }
 
 /// An HTTP/2 connection and the receive state of its streams.
-#[derive(Debug)]
+#[derive(Debug, getset::CopyGetters)]
 pub(crate) struct Http2Session {
     pub(crate) connection: Connection,
     slots: Vec<StreamRecvState>,
@@ -56,6 +56,7 @@ pub(crate) struct Http2Session {
     /// The task that waits for [`Self::poll_peer_state`] to differ from this state.
     observer: Option<(Waker, PeerState)>,
     /// Number of streams on which the peer violated the protocol.
+    #[getset(get_copy = "pub(super)")]
     stream_error_count: u32,
     /// The error that closed the connection.
     connection_error: Option<(io::ErrorKind, String)>,
@@ -466,11 +467,6 @@ impl Http2Session {
         for waker in self.slots.iter().filter_map(|state| state.waker.as_ref()) {
             waker.wake_by_ref();
         }
-    }
-
-    /// Returns the number of streams on which the peer violated the protocol.
-    pub(super) fn stream_error_count(&self) -> u32 {
-        self.stream_error_count
     }
 
     /// Returns `true` if the connection has failed or closed.

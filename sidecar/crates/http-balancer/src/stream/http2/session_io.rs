@@ -20,15 +20,19 @@ use tokio::{io::AsyncWrite, time::Instant};
 use super::session::Http2Session;
 use crate::stream::BufferedStream;
 
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub(crate) struct SessionIo<W> {
     stream: W,
     /// Whether the last read filled a small buffer, so that the next one should use a large buffer.
+    #[ctor(default)]
     use_large_buffer: bool,
     /// Whether anything was written to the socket since this flag was last read and cleared.
+    #[ctor(default)]
     wrote_output: bool,
     /// Whether TLS may still be buffering written bytes.
+    #[ctor(default)]
     needs_flush: bool,
+    #[ctor(expr(DeadlineTimer::new(Duration::ZERO)))]
     timer: DeadlineTimer,
 }
 
@@ -43,16 +47,6 @@ pub(crate) enum SessionIoError {
 }
 
 impl<W: BorrowMut<BufferedStream>> SessionIo<W> {
-    pub(crate) fn new(stream: W) -> Self {
-        Self {
-            stream,
-            use_large_buffer: false,
-            wrote_output: false,
-            needs_flush: false,
-            timer: DeadlineTimer::new(Duration::ZERO),
-        }
-    }
-
     /// Processes available input, calling `on_request` for each new request. Pending if there is no input, or
     /// if output must be written before more can be processed.
     pub(crate) fn poll_receive(
@@ -67,10 +61,8 @@ impl<W: BorrowMut<BufferedStream>> SessionIo<W> {
             let before = input.len();
             loop {
                 let received = session.borrow_mut().receive(&mut input);
-                match received? {
-                    Some(request) => on_request(request),
-                    None => break,
-                }
+                let Some(request) = received? else { break };
+                on_request(request);
             }
             let consumed = before - input.len();
             let remaining = input.len();

@@ -25,11 +25,11 @@ use super::{
 pub(crate) struct UpstreamStream {
     /// `None` until the request is sent.
     stream: Option<StreamId>,
-    body: Http2BodyWriter,
+    pub(crate) body: Http2BodyWriter,
     /// Why the request could not be sent. Reading the response fails with the same error.
     send_error: Option<UnprocessedRequest>,
     /// The error code sent to the backend if the stream is dropped early.
-    reset_reason: Reason,
+    pub(crate) reset_reason: Reason,
     permit: StreamPermit,
 }
 
@@ -46,18 +46,14 @@ impl UpstreamStream {
         })
     }
 
-    pub(crate) fn set_reset_reason(&mut self, reason: Reason) {
-        self.reset_reason = reason;
-    }
-
     /// Returns the session and stream, once the request has been sent.
     pub(crate) fn session_and_stream_if_sent(&self) -> Option<(&RefCell<Http2Session>, StreamId)> {
-        self.stream.map(|stream| (self.permit.connection().session(), stream))
+        self.stream.map(|stream| (&**self.permit.connection.session(), stream))
     }
 
     /// Returns the connection that this stream belongs to.
     pub(crate) fn connection(&self) -> &Rc<Http2ClientConnection> {
-        self.permit.connection()
+        &self.permit.connection
     }
 
     /// Returns `true` if this is the first request on its connection.
@@ -71,7 +67,7 @@ impl UpstreamStream {
             self.send_error = Some(UnprocessedRequest::InvalidForHttp2);
             return;
         }
-        let client = self.permit.connection();
+        let client = &self.permit.connection;
         let mut session = client.session().borrow_mut();
         if session.is_closed() {
             self.send_error = Some(UnprocessedRequest::ConnectionClosed);
@@ -114,7 +110,7 @@ impl UpstreamStream {
         head: &mut ResponseHead,
     ) -> Poll<io::Result<()>> {
         let stream = self.stream_id()?;
-        let mut session = self.permit.connection().session().borrow_mut();
+        let mut session = self.permit.connection.session().borrow_mut();
         let Some((_, headers, end_stream)) = session.take_head(stream.slot()) else {
             return session.poll_error(stream, context).map(Err);
         };
@@ -136,21 +132,17 @@ impl UpstreamStream {
 
     /// Returns `true` if nothing more will arrive on the stream.
     pub(crate) fn is_recv_closed(&self) -> bool {
-        self.stream.is_none_or(|stream| self.permit.connection().session().borrow().is_recv_closed(stream))
-    }
-
-    pub(crate) fn body(&mut self) -> &mut Http2BodyWriter {
-        &mut self.body
+        self.stream.is_none_or(|stream| self.permit.connection.session().borrow().is_recv_closed(stream))
     }
 
     pub(crate) fn end_body(&mut self, trailers: &Trailers) -> io::Result<()> {
         let stream = self.stream_id()?;
-        self.body.finish(&mut self.permit.connection().session().borrow_mut(), stream, trailers)
+        self.body.finish(&mut self.permit.connection.session().borrow_mut(), stream, trailers)
     }
 
     pub(crate) fn take_trailers(&mut self) -> io::Result<Trailers> {
         let stream = self.stream_id()?;
-        self.permit.connection().session().borrow_mut().take_trailers(stream)
+        self.permit.connection.session().borrow_mut().take_trailers(stream)
     }
 }
 
@@ -161,7 +153,7 @@ impl AsyncRead for UpstreamStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let stream = self.stream_id()?;
-        self.permit.connection().session().borrow_mut().poll_read(stream, context, buffer)
+        self.permit.connection.session().borrow_mut().poll_read(stream, context, buffer)
     }
 }
 
@@ -174,7 +166,7 @@ impl AsyncWrite for UpstreamStream {
         let this = &mut *self;
         let stream = this.stream_id()?;
         let polled = {
-            let mut session = this.permit.connection().session().borrow_mut();
+            let mut session = this.permit.connection.session().borrow_mut();
             this.body.poll_write(&mut session, stream, context, bytes)
         };
         let Poll::Ready(written) = polled else {
@@ -198,9 +190,9 @@ impl AsyncWrite for UpstreamStream {
 impl Drop for UpstreamStream {
     fn drop(&mut self) {
         if let Some(stream) = self.stream {
-            let mut session = self.permit.connection().session().borrow_mut();
+            let mut session = self.permit.connection.session().borrow_mut();
             if !session.is_recv_closed(stream) {
-                self.permit.connection().record_reset();
+                self.permit.connection.record_reset();
             }
             session.close_stream(stream, self.reset_reason);
             session.clear_waker(stream.slot());

@@ -29,13 +29,15 @@ pub(crate) struct SignatureChain {
     pub(crate) previous_signature: String,
 }
 
-#[derive(Debug)]
+#[derive(Debug, derive_ctor::ctor)]
 pub(crate) struct ChunkSigner {
     own: SignatureChain,
     /// Set if the sidecar holds the caller's secret key.
     caller: Option<SignatureChain>,
+    #[ctor(expr(State::SizeLine))]
     state: State,
     /// The incomplete line or chunk.
+    #[ctor(default)]
     pending: Vec<u8>,
 }
 
@@ -64,10 +66,6 @@ impl SignatureChain {
 }
 
 impl ChunkSigner {
-    pub(crate) fn new(own: SignatureChain, caller: Option<SignatureChain>) -> Self {
-        Self { own, caller, state: State::SizeLine, pending: Vec::new() }
-    }
-
     /// Consumes a prefix of `input`. Returns its length, and the bytes that are now ready to send.
     pub(super) fn push(&mut self, input: &[u8]) -> Result<(usize, Vec<u8>), ChunkError> {
         let count = match self.state {
@@ -128,9 +126,7 @@ impl ChunkSigner {
     fn start_chunk(&mut self) -> Result<bool, ChunkError> {
         let line_len = self.pending.len();
         let size = parse_size_line(&self.pending).ok_or(ChunkError::Malformed)?;
-        if size > MAX_SIGNED_BODY_BYTES {
-            return Err(ChunkError::TooLarge);
-        }
+        (size <= MAX_SIGNED_BODY_BYTES).ok_or(ChunkError::TooLarge)?;
         if size == 0 {
             self.sign_line(line_len, "PAYLOAD", &format!("{EMPTY_SHA256}\n{EMPTY_SHA256}"))?;
             self.state = State::Trailers { canonical: String::new() };

@@ -27,19 +27,22 @@ use sidecar_net::{
 };
 
 pub(super) use self::replay::MAX_REPLAY_BYTES;
+use self::replay::ReplayBuffer;
 pub(crate) use self::{
     chunk_signer::{ChunkSigner, EMPTY_SHA256, SignatureChain},
     error::PumpError,
     tap::BodyTap,
+    tee::TeeTap,
 };
-use self::{replay::ReplayBuffer, tee::TeeTap};
 use super::buffered_stream::BufferedStream;
+
+type Result<T, E = PumpError> = std::result::Result<T, E>;
 
 /// The bytes that follow the final data of a chunked body without trailers.
 const CHUNKED_TERMINATOR: &[u8] = b"\r\n0\r\n\r\n";
 
 /// Transfers one body from a source to a sink.
-#[derive(educe::Educe)]
+#[derive(educe::Educe, getset::CopyGetters, getset::Getters, getset::WithSetters)]
 #[educe(Default)]
 pub(crate) struct BodyPump {
     #[educe(Default = BodyReadState::Done)]
@@ -59,6 +62,7 @@ pub(crate) struct BodyPump {
     /// Whether the size line of the current outgoing chunk has been written.
     is_chunk_size_written: bool,
     /// Bytes forwarded so far, including any chunk framing that is forwarded unchanged.
+    #[getset(get_copy = "pub(crate)")]
     bytes_sent: u64,
     stall_guard: StallGuard,
     pipe: Option<Pipe>,
@@ -68,6 +72,8 @@ pub(crate) struct BodyPump {
     is_source_held_back: bool,
     /// Size limit for a body of unknown length. A declared length is checked before the transfer starts.
     #[educe(Default = u64::MAX)]
+    /// The transfer fails before it forwards more than this.
+    #[getset(set_with = "pub(crate)")]
     max_bytes: u64,
     /// Bytes read so far of an HTTP/2 body of unknown length.
     unsized_body_bytes_read: u64,
@@ -80,14 +86,18 @@ pub(crate) struct BodyPump {
     /// The unsent last bytes of the body. They are moved here so that the source connection can be released
     /// before the sink has accepted them.
     unsent_tail: Option<Buffer>,
-    /// Whether the source sent extra bytes after the body.
+    /// Whether the source sent extra bytes after the body, so that its connection must not be reused.
+    #[getset(get_copy = "pub(crate)")]
     has_bytes_after_body: bool,
+    /// Available once the body has been read.
+    #[getset(get = "pub(crate)")]
     trailers: Trailers,
     /// Whether the end of the body has been signaled to the sink.
     finished: bool,
     /// Whether another pump continues the sink's body after this one.
     is_continued: bool,
     /// Receives a copy of the decoded body as it arrives.
+    #[getset(set_with = "pub(crate)")]
     tap: Option<Box<dyn BodyTap>>,
     chunk_signer: Option<Box<ChunkSigner>>,
 }
@@ -175,17 +185,9 @@ impl BodyPump {
         (self.finished, self.is_chunk_size_written) = (false, false);
     }
 
-    /// Sets a tap that receives a copy of the body.
-    pub(crate) fn with_tap(self, tap: Option<Box<dyn BodyTap>>) -> Self {
-        Self { tap, ..self }
-    }
-
     /// Adds a tap. Must be called before any bytes are transferred.
     pub(crate) fn add_tap(&mut self, tap: Box<dyn BodyTap>) {
-        self.tap = Some(match self.tap.take() {
-            Some(first) => Box::new(TeeTap([first, tap])),
-            None => tap,
-        });
+        self.tap = Some(TeeTap::join(self.tap.take(), tap));
     }
 
     pub(crate) fn tap(&self) -> Option<&dyn BodyTap> {
@@ -213,16 +215,6 @@ impl BodyPump {
         Self { is_retryable: true, read_state, replay: Some(ReplayBuffer::default()), ..self }
     }
 
-    /// Makes the transfer fail before it forwards more than `max_bytes`.
-    pub(crate) fn with_max_bytes(self, max_bytes: u64) -> Self {
-        Self { max_bytes, ..self }
-    }
-
-    /// Returns the number of bytes forwarded so far.
-    pub(crate) fn bytes_sent(&self) -> u64 {
-        self.bytes_sent
-    }
-
     /// Returns the number of bytes received so far, including any chunk framing that is forwarded unchanged.
     pub(crate) fn bytes_received(&self) -> u64 {
         self.bytes_sent + self.sendable_input_len as u64
@@ -247,21 +239,10 @@ impl BodyPump {
         }
     }
 
-    /// Returns `true` if the source sent extra bytes after the body, so that its connection must not be
-    /// reused.
-    pub(crate) fn has_bytes_after_body(&self) -> bool {
-        self.has_bytes_after_body
-    }
-
     /// Returns `true` if the pump parses the body's trailers. It does not when a chunked body is forwarded
     /// without decoding.
     pub(crate) fn parses_trailers(&self) -> bool {
         !self.source_is_chunked || self.chunking.decodes_chunks
-    }
-
-    /// Returns the trailers, which are available once the body has been read.
-    pub(crate) fn trailers(&self) -> &Trailers {
-        &self.trailers
     }
 
     /// Returns `true` if the declared length has been read but the stream has not ended yet.
@@ -311,7 +292,7 @@ impl BodyPump {
         context: &mut Context<'_>,
         source: &mut BufferedStream,
         sink: &mut BufferedStream,
-    ) -> Poll<Result<(), PumpError>> {
+    ) -> Poll<Result<()>> {
         let polled = match self.chunk_signer {
             None => self.poll_forward(context, source, sink),
             Some(_) => self.poll_signed_chunks(context, source, sink),
@@ -343,7 +324,7 @@ impl BodyPump {
         context: &mut Context<'_>,
         source: &mut BufferedStream,
         sink: &mut BufferedStream,
-    ) -> Poll<Result<(), PumpError>> {
+    ) -> Poll<Result<()>> {
         while !self.pending_replay.is_empty() {
             ready!(self.poll_replay(context, sink)).map_err(PumpError::Sink)?;
         }
@@ -450,7 +431,7 @@ impl BodyPump {
         &mut self,
         source: &mut BufferedStream,
         sink: &mut BufferedStream,
-    ) -> Result<(), PumpError> {
+    ) -> Result<()> {
         if self.chunking.decodes_chunks {
             return self.decode_chunks(source);
         }
@@ -478,11 +459,7 @@ impl BodyPump {
     }
 
     /// Repairs chunk framing defects at the start of the input.
-    fn repair_chunk_framing(
-        &mut self,
-        source: &mut BufferedStream,
-        sink: &mut BufferedStream,
-    ) -> Result<(), PumpError> {
+    fn repair_chunk_framing(&mut self, source: &mut BufferedStream, sink: &mut BufferedStream) -> Result<()> {
         while let BodyReadState::Chunked(parser) = &mut self.read_state
             && self.sendable_input_len == 0
             && let Some(defect) = parser.framing_defect_at(source.input().first())
@@ -497,7 +474,7 @@ impl BodyPump {
     }
 
     /// Decodes chunk framing up to the next body data.
-    fn decode_chunks(&mut self, source: &mut BufferedStream) -> Result<(), PumpError> {
+    fn decode_chunks(&mut self, source: &mut BufferedStream) -> Result<()> {
         while let BodyReadState::Chunked(parser) = &mut self.read_state
             && self.sendable_input_len == 0
             && let Some(next) = source.input().first()
@@ -513,9 +490,7 @@ impl BodyPump {
                 continue;
             }
             let segment = parser.parse_segment(source.input())?;
-            if parser.declared_len() > self.max_bytes {
-                return Err(PumpError::TooLarge(self.max_bytes));
-            }
+            (parser.declared_len() <= self.max_bytes).ok_or(PumpError::TooLarge(self.max_bytes))?;
             match segment {
                 ChunkSegment::Data(length) => {
                     self.sendable_input_len = length;
@@ -548,7 +523,7 @@ impl BodyPump {
 
     /// Determines how much of the source's input belongs to the body and marks it as sendable, without
     /// decoding it.
-    fn scan_input(&mut self, source: &BufferedStream) -> Result<(), PumpError> {
+    fn scan_input(&mut self, source: &BufferedStream) -> Result<()> {
         let input = &source.input()[self.sendable_input_len..];
         if input.is_empty() {
             return Ok(());
@@ -573,9 +548,8 @@ impl BodyPump {
             BodyReadState::UntilClose => self.sendable_input_len += input.len(),
             BodyReadState::UntilEndStream => {
                 self.unsized_body_bytes_read += input.len() as u64;
-                if self.unsized_body_bytes_read > self.max_bytes {
-                    return Err(PumpError::TooLarge(self.max_bytes));
-                }
+                (self.unsized_body_bytes_read <= self.max_bytes)
+                    .ok_or(PumpError::TooLarge(self.max_bytes))?;
                 self.sendable_input_len += input.len();
                 if let Some(tap) = &mut self.tap {
                     tap.push(input);
@@ -583,9 +557,7 @@ impl BodyPump {
             }
             BodyReadState::Chunked(parser) => {
                 let (length, is_complete) = parser.scan(input)?;
-                if parser.declared_len() > self.max_bytes {
-                    return Err(PumpError::TooLarge(self.max_bytes));
-                }
+                (parser.declared_len() <= self.max_bytes).ok_or(PumpError::TooLarge(self.max_bytes))?;
                 self.sendable_input_len += length;
                 if is_complete {
                     self.read_state = BodyReadState::Done;
@@ -596,7 +568,7 @@ impl BodyPump {
     }
 
     /// Handles EOF from the source. Fails if the body is incomplete.
-    fn handle_eof(&mut self, source: &mut BufferedStream) -> Result<(), PumpError> {
+    fn handle_eof(&mut self, source: &mut BufferedStream) -> Result<()> {
         match self.read_state {
             BodyReadState::UntilClose => {}
             BodyReadState::UntilEndStream | BodyReadState::AwaitingTrailers => {
@@ -705,7 +677,7 @@ impl BodyPump {
         context: &mut Context<'_>,
         source: &mut BufferedStream,
         max_bytes: usize,
-    ) -> Poll<Result<&[u8], PumpError>> {
+    ) -> Poll<Result<&[u8]>> {
         self.rewind();
         self.chunking.decodes_chunks = self.source_is_chunked;
         loop {

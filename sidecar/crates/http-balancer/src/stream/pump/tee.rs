@@ -2,7 +2,16 @@
 
 use super::BodyTap;
 
-pub(super) struct TeeTap(pub(super) [Box<dyn BodyTap>; 2]);
+pub(crate) struct TeeTap([Box<dyn BodyTap>; 2]);
+
+impl TeeTap {
+    pub(crate) fn join(first: Option<Box<dyn BodyTap>>, second: Box<dyn BodyTap>) -> Box<dyn BodyTap> {
+        match first {
+            Some(first) => Box::new(Self([first, second])),
+            None => second,
+        }
+    }
+}
 
 impl BodyTap for TeeTap {
     fn is_active(&self) -> bool {

@@ -16,7 +16,7 @@ use tokio::{
     time::{sleep_until, timeout},
 };
 
-use super::{ForwardError, Forwarder, ResumeContext, UpstreamRequest};
+use super::{ForwardError, Forwarder, Result, ResumeContext, UpstreamRequest};
 use crate::{
     context::{HasBackend, RequestContext},
     downstream::Downstream,
@@ -49,10 +49,7 @@ struct HedgeAnswer {
 
 impl<'a> Forwarder<'a> {
     /// Like [`Self::run`], for a route that hedges.
-    pub(super) async fn run_hedged(
-        &mut self,
-        policy: &HedgePolicy,
-    ) -> Result<UpstreamExchange, ForwardError> {
+    pub(super) async fn run_hedged(&mut self, policy: &HedgePolicy) -> Result<UpstreamExchange> {
         // Another backend may lack the state of a session.
         let is_sticky = self.attempts.session.is_some() || self.upstream.backends().picker.has_affinity();
         let may_hedge = !self.upstream_request.at_most_once && (policy.is_origin || !is_sticky);
@@ -76,7 +73,7 @@ impl<'a> Forwarder<'a> {
         class: &RequestClass,
         started_at: Instant,
         delay: Duration,
-    ) -> Result<UpstreamExchange, ForwardError> {
+    ) -> Result<UpstreamExchange> {
         let hedge = self.prepare_hedge();
         let mut hedge = pin!(
             async {

@@ -29,7 +29,9 @@ use sidecar_core::balance::{
     SessionHash, SiteId, stable_hash,
 };
 use sidecar_http_types::{
-    message::{BadRequest, BadResponse, GrpcStatus, Method, RequestEdits, RequestHead, ResponseHead},
+    message::{
+        BadRequest, BadResponse, Framing, GrpcStatus, Method, RequestEdits, RequestHead, ResponseHead,
+    },
     reply::{Rejection, UNPROCESSED_HEADER},
 };
 
@@ -62,6 +64,8 @@ pub(crate) enum ForwardError {
     Reset(Reason),
     ClientDisconnected,
 }
+
+pub(crate) type Result<T, E = ForwardError> = std::result::Result<T, E>;
 
 /// The classification of a response head.
 struct ClassifiedResponse {
@@ -145,7 +149,7 @@ pub(crate) async fn forward(
     upload: &mut RequestUpload,
     upstream_request: &UpstreamRequest<'_>,
     response: &mut ResponseHead,
-) -> Result<UpstreamExchange, ForwardError> {
+) -> Result<UpstreamExchange> {
     upstream.retry_budget.deposit();
     let mut forwarder = Forwarder::new(upstream, client, upload, upstream_request, response);
     match (pinned, &upstream_request.retry_policy.hedging) {
@@ -228,7 +232,7 @@ impl<'a> Forwarder<'a> {
         }
     }
 
-    async fn run(&mut self) -> Result<UpstreamExchange, ForwardError> {
+    async fn run(&mut self) -> Result<UpstreamExchange> {
         loop {
             self.check_total_timeout()?;
             let pool = match self.pick_first_backend() {
@@ -275,7 +279,7 @@ impl<'a> Forwarder<'a> {
         }
     }
 
-    fn check_total_timeout(&mut self) -> Result<(), ForwardError> {
+    fn check_total_timeout(&mut self) -> Result<()> {
         let Some(timeout) = self.client.deadlines.expired_total_timeout() else { return Ok(()) };
         self.attempts.record_timeout("the request did not complete within", timeout);
         Err(self.final_error())
@@ -288,7 +292,7 @@ impl<'a> Forwarder<'a> {
         pool: &Rc<ConnectionPool>,
         connection: &UpstreamConnection,
         latency: Duration,
-    ) -> Result<(), ForwardError> {
+    ) -> Result<()> {
         let report = |limit| self.upstream.limit_violations().report(limit, &pool.backend.address_label);
         let should_retry = match failure {
             AttemptError::ClientDisconnected => return Err(ForwardError::ClientDisconnected),
@@ -362,7 +366,7 @@ impl<'a> Forwarder<'a> {
         pool: &Rc<ConnectionPool>,
         connection: &UpstreamConnection,
         latency: Duration,
-    ) -> Result<(), ForwardError> {
+    ) -> Result<()> {
         let PeerReset(reason) = reset;
         let status = GrpcStatus::from_reset(reason);
         let UpstreamRequest { request, retry_policy, at_most_once, .. } = *self.upstream_request;
@@ -454,10 +458,11 @@ impl<'a> Forwarder<'a> {
         &mut self,
         connection: Box<UpstreamConnection>,
         pool: Rc<ConnectionPool>,
-        inflight_guard: InFlightGuard<BackendCounters>,
+        mut inflight_guard: InFlightGuard<BackendCounters>,
         response: &ClassifiedResponse,
     ) -> UpstreamExchange {
         let ClassifiedResponse { outcome, latency, deadline, sent_at, .. } = *response;
+        inflight_guard.record_head(!matches!(self.response.framing, Framing::Length(_)));
         self.upload.release_replay_buffer();
         if let Some(log) = self.attempts.log()
             && matches!(outcome, AttemptOutcome::Success | AttemptOutcome::ClientError)
@@ -473,7 +478,7 @@ impl<'a> Forwarder<'a> {
 
     /// Sends the request on the backend connection that belongs to the client, without retries. If that
     /// connection closes, the client's connection is closed too, as it would be without a proxy.
-    async fn send_pinned(&mut self, pinned: PinnedConnection) -> Result<UpstreamExchange, ForwardError> {
+    async fn send_pinned(&mut self, pinned: PinnedConnection) -> Result<UpstreamExchange> {
         let PinnedConnection { pool, mut connection } = pinned;
         self.is_replayable = false;
         self.client.context.record_attempt(pool.clone());
@@ -565,7 +570,7 @@ impl<'a> Forwarder<'a> {
     }
 
     /// Follows the planner until it yields a backend or gives up.
-    async fn pick_next_backend(&mut self) -> Result<Rc<ConnectionPool>, ForwardError> {
+    async fn pick_next_backend(&mut self) -> Result<Rc<ConnectionPool>> {
         if let Some(pool) = self.continue_or_end_session() {
             self.attempts.count_retry_for_failed_backend();
             return Ok(pool.pool_for_hop_chain(self.client.context.peer.traversed_listeners.as_ref()));
@@ -747,7 +752,7 @@ impl<'a> Forwarder<'a> {
     async fn acquire_connection(
         &mut self,
         pool: &Rc<ConnectionPool>,
-    ) -> Result<Option<Box<UpstreamConnection>>, ForwardError> {
+    ) -> Result<Option<Box<UpstreamConnection>>> {
         let may_reuse = self.attempts.can_reuse_connection() && !self.requires_http1;
         if may_reuse && !self.is_replayable {
             // This request cannot be retried, so avoid a pooled connection that the backend has just closed.
@@ -755,9 +760,7 @@ impl<'a> Forwarder<'a> {
             tokio::task::yield_now().await;
         }
         // Do not burden the backend with a request that is already canceled.
-        if self.client.stream.transport.peer_reset_reason().is_some() {
-            return Err(ForwardError::ClientDisconnected);
-        }
+        self.client.stream.transport.peer_reset_reason().is_none().ok_or(ForwardError::ClientDisconnected)?;
         let protocol = self.required_protocol(pool);
         let keep_alive = self.client.deadlines.timeouts.keep_alive;
         if may_reuse
@@ -796,7 +799,7 @@ impl<'a> Forwarder<'a> {
         &mut self,
         pool: &Rc<ConnectionPool>,
         protocol: RequiredProtocol,
-    ) -> Result<Option<Box<UpstreamConnection>>, ForwardError> {
+    ) -> Result<Option<Box<UpstreamConnection>>> {
         let mut timeouts = self.client.deadlines.timeouts;
         let is_last_backend =
             self.client.context.attempts.get() as usize == self.upstream.backends().pools.len();
@@ -966,7 +969,7 @@ impl<'a> Forwarder<'a> {
     }
 
     /// Waits for the delay that the server has asked for, or else for the configured backoff.
-    async fn back_off(&mut self) -> Result<(), ForwardError> {
+    async fn back_off(&mut self) -> Result<()> {
         let retry = self.attempts.log().map_or(0, AttemptLog::retry_count);
         let backoff = self.upstream_request.retry_policy.backoff(retry, fastrand::f64());
         let Some(delay) = self.attempts.pushback_mut().take().or(backoff) else { return Ok(()) };
@@ -974,7 +977,7 @@ impl<'a> Forwarder<'a> {
     }
 
     /// Waits for `delay`, or until the total timeout expires.
-    async fn wait(&mut self, delay: Duration) -> Result<(), ForwardError> {
+    async fn wait(&mut self, delay: Duration) -> Result<()> {
         self.client.deadlines.set_timer(delay);
         poll_fn(|context| match self.client.stream.transport.poll_canceled(context) {
             Poll::Ready(()) => Poll::Ready(Err(ForwardError::ClientDisconnected)),

@@ -8,15 +8,14 @@ use sidecar_http_types::message::{
     BadRequest, Framing, MAX_SIGNED_BODY_BYTES, RequestEdits, RequestHead, ResponseHead,
 };
 
-use super::{ForwardError, Forwarder, UpstreamRequest, forward};
+use super::{ForwardError, Forwarder, Result, UpstreamRequest, forward};
 use crate::{
-    context::RequestContext,
     downstream::Downstream,
     sign::{
         self, Caller, Destination, DialectGuess, HostComparison, PayloadHash, Signature, SignedAddress,
         Sigv4Signer, SiteSigners,
     },
-    stream::{BufferedStream, MirroredBody, RequestUpload, Transport, UploadError},
+    stream::{BufferedStream, RequestUpload, UploadError},
     upstream::{pool::ConnectionPool, response_class::MAX_INSPECTED_BODY_BYTES},
 };
 
@@ -117,7 +116,7 @@ impl Forwarder<'_> {
         signer: &Sigv4Signer,
         destination: &Destination,
         is_secure: bool,
-    ) -> Result<Result<Signature, String>, ForwardError> {
+    ) -> Result<Result<Signature, String>> {
         let UpstreamRequest { request, edits, signers, caller, .. } = *self.upstream_request;
         // Another sidecar of the cache's group has signed the request.
         if let Some(lines) = edits.signature_lines {
@@ -149,7 +148,7 @@ impl Forwarder<'_> {
         &mut self,
         pool: &ConnectionPool,
         backend: &mut BufferedStream,
-    ) -> Result<bool, ForwardError> {
+    ) -> Result<bool> {
         let (Some(signers), Some(sent)) = (self.upstream_request.signers, self.signing.take()) else {
             return Ok(false);
         };
@@ -166,11 +165,7 @@ impl Forwarder<'_> {
 
     /// Explains the origin's error for a request that the sidecar has not signed. Adds the remedy if the caller may not
     /// know that it has reached this origin.
-    async fn explain_denial(
-        &mut self,
-        signer: &Sigv4Signer,
-        backend: &mut BufferedStream,
-    ) -> Result<(), ForwardError> {
+    async fn explain_denial(&mut self, signer: &Sigv4Signer, backend: &mut BufferedStream) -> Result<()> {
         // A presigned POST form has its signature in the body.
         self.client.peek_response_body(backend, self.response.framing, MAX_INSPECTED_BODY_BYTES).await;
         if let Some(explained) = signer.foreign_callers.explain_error(self.response, backend.input()) {
@@ -233,10 +228,9 @@ impl Forwarder<'_> {
         let edits = address.apply(RequestEdits::default());
         let lookup =
             UpstreamRequest { request: &request, edits, resume: None, signers, ..*self.upstream_request };
-        let context = RequestContext::for_peer(Rc::clone(&self.client.context.peer));
-        context.session_backend_id.set(Some(pool.backend.id));
-        let transport = Transport::Mirrored(Box::new(MirroredBody::empty()));
-        let client = &mut Downstream::new(self.client.deadlines.timeouts, transport, context);
+        let client =
+            &mut Downstream::detached(self.client.deadlines.timeouts, Rc::clone(&self.client.context.peer));
+        client.context.session_backend_id.set(Some(pool.backend.id));
         let upload = &mut RequestUpload::new(&request, &client.stream, 0);
         let mut response = ResponseHead::default();
         let forwarding = Box::pin(forward(self.upstream, client, None, upload, &lookup, &mut response));
@@ -246,7 +240,7 @@ impl Forwarder<'_> {
     }
 
     /// Buffers the whole request body and returns its hash. The body is then sent from memory.
-    async fn buffer_and_hash_body(&mut self) -> Result<String, ForwardError> {
+    async fn buffer_and_hash_body(&mut self) -> Result<String> {
         if self.upload.is_awaiting_continue() {
             let written = self
                 .client

@@ -6,6 +6,7 @@
 //! is closed only once others have taken its place.
 
 mod origin;
+mod origin_pace;
 mod plan;
 mod planner;
 mod response;
@@ -13,10 +14,12 @@ mod resume;
 
 pub(crate) use self::{
     origin::{BackgroundClient, FetchMode, PartError, Transfer, fetch, request_part},
-    plan::{BodyPlan, Handover, NextStripes, Pause, SpanSource},
-    planner::{MIN_SPAN_BYTES, ResponseId, SpanKind, Spans, Step},
+    origin_pace::{MIN_SPLIT_BYTES, OriginPace},
+    plan::{BodyPlan, Handover, NextStripes, OpenFuture, Pause, SpanSource},
+    planner::{CacheScope, Event, MIN_SPAN_BYTES, ResponseId, SpanKind, Spans, Step},
     response::OpenResponse,
     resume::{
-        AMZ_CONTENT_RANGE, AMZ_TRANSFER_ENCODING, ResumePlan, body_range, can_use_if_match, has_amz_encoding,
+        AMZ_CONTENT_RANGE, AMZ_TRANSFER_ENCODING, PartRequest, ResumePlan, body_range, can_use_if_match,
+        has_amz_encoding,
     },
 };

@@ -19,13 +19,13 @@ use super::{
     resume::{AMZ_CONTENT_RANGE, AMZ_TRANSFER_ENCODING, ResumePlan, body_range},
 };
 use crate::{
-    context::RequestContext,
     downstream::Downstream,
     metrics::AbortCause,
     settings::Timeouts,
-    stream::{MD5_BYTES, MirroredBody, RequestUpload, Transport},
+    stream::{MD5_BYTES, RequestUpload},
     upstream::{
-        ForwardError, PinnedConnection, ResumeContext, Upstream, UpstreamExchange, UpstreamRequest, forward,
+        ForwardError, PinnedConnection, Result, ResumeContext, Upstream, UpstreamExchange, UpstreamRequest,
+        forward,
     },
 };
 
@@ -79,7 +79,7 @@ pub(crate) async fn fetch(
     Transfer { client, upload, request, response }: Transfer<'_>,
     mut pinned: Option<Box<PinnedConnection>>,
     mode: FetchMode,
-) -> Result<UpstreamExchange, ForwardError> {
+) -> Result<UpstreamExchange> {
     let mut retries = (mode == FetchMode::WithRetries).then(|| Retries::new(client.deadlines.timeouts.idle));
     loop {
         let result = forward(upstream, client, pinned.take(), upload, &request, response).await;
@@ -228,18 +228,32 @@ impl<'a> BackgroundClient<'a> {
         resume: &ResumePlan,
         part: &Range<u64>,
     ) -> Result<(OpenResponse, ResponseHead), PartError> {
-        let context = RequestContext::for_peer(Rc::clone(&self.peer));
-        context.session_backend_id.set(self.backend_id);
-        let client = &mut Downstream::new(
-            self.timeouts,
-            Transport::Mirrored(Box::new(MirroredBody::empty())),
-            context,
-        );
+        let client = &mut self.new_client();
         let upload = &mut RequestUpload::new(self.request.request, &client.stream, 0);
         let mut head = ResponseHead::default();
         let transfer = Transfer { client, upload, request: self.request, response: &mut head };
         let response = request_part(self.upstream, transfer, resume, part, None, FetchMode::Once).await?;
         Ok((response, head))
+    }
+
+    /// Like [`fetch`] without retries, for a variant of the client's request.
+    pub(crate) async fn fetch(
+        &self,
+        request: UpstreamRequest<'_>,
+    ) -> Option<(UpstreamExchange, ResponseHead)> {
+        let client = &mut self.new_client();
+        let upload = &mut RequestUpload::new(request.request, &client.stream, 0);
+        let mut head = ResponseHead::default();
+        let transfer = Transfer { client, upload, request, response: &mut head };
+        let exchange = fetch(self.upstream, transfer, None, FetchMode::Once).await.ok()?;
+        exchange.record_status(head.status);
+        Some((exchange, head))
+    }
+
+    fn new_client(&self) -> Downstream {
+        let client = Downstream::detached(self.timeouts, Rc::clone(&self.peer));
+        client.context.session_backend_id.set(self.backend_id);
+        client
     }
 }
 

@@ -16,18 +16,21 @@ use tokio::{sync::OwnedSemaphorePermit, task::spawn_local, time::timeout};
 
 use super::{
     origin::{PartError, Transfer},
-    planner::{ReadPlanner, ResponseId, Shortcut, SpanKind, Spans, Step},
+    origin_pace::RangeTiming,
+    planner::{CacheScope, Event, ReadPlanner, ResponseId, Shortcut, SpanKind, Spans, Step},
     response::OpenResponse,
     resume::ResumePlan,
 };
 use crate::{
     metrics::AbortCause,
     stream::{BodyTap, PumpError},
-    upstream::{ForwardError, Upstream, UpstreamExchange, exchange::PlannedBody},
+    upstream::{Result, Upstream, UpstreamExchange, exchange::PlannedBody},
 };
 
 /// While downloads run ahead, the planner is consulted after every so many bytes.
 const REVIEW_INTERVAL_BYTES: u64 = 256 << 10;
+
+pub(crate) type OpenFuture<'a> = LocalBoxFuture<'a, Result<Handover>>;
 
 /// The cache's side of a read.
 pub(crate) trait SpanSource: Spans {
@@ -40,7 +43,7 @@ pub(crate) trait SpanSource: Spans {
     /// Releases the bytes before `position`. Of the rest, the read has downloaded `downloaded_bytes`.
     fn advance(&self, position: u64, downloaded_bytes: u64);
 
-    /// Allows a download that no client waits for yet.
+    /// Allows a download that no client waits for yet, and counts it as an added request.
     fn try_acquire_download(&self) -> Option<OwnedSemaphorePermit>;
 
     /// Counts other readers' downloads however slow they are. Returns `false` if that changes nothing.
@@ -53,12 +56,7 @@ pub(crate) trait SpanSource: Spans {
 /// The other sidecars that have the later stripes of a body.
 pub(crate) trait NextStripes {
     /// Requests the bytes from `offset` on. A response may start before that.
-    fn open<'a>(
-        &'a mut self,
-        offset: u64,
-        resume: &'a ResumePlan,
-        transfer: Transfer<'a>,
-    ) -> LocalBoxFuture<'a, Result<Handover, ForwardError>>;
+    fn open<'a>(&'a mut self, offset: u64, resume: &'a ResumePlan, transfer: Transfer<'a>) -> OpenFuture<'a>;
 }
 
 pub(crate) struct Handover {
@@ -99,21 +97,29 @@ pub(crate) struct BodyPlan {
     unreviewed_bytes: Option<u64>,
     backoff: Backoff,
     pub(crate) has_checksum_mismatch: bool,
+    /// Set if the whole body comes from the origin, and so shows its pace.
+    pub(crate) timing: Option<RangeTiming>,
 }
 
 impl BodyPlan {
     /// Plans the bytes from `offset` on.
-    pub(crate) fn new(resume: ResumePlan, offset: u64) -> Self {
+    pub(crate) fn new(
+        resume: ResumePlan,
+        offset: u64,
+        cache: Option<(Rc<dyn SpanSource>, CacheScope)>,
+    ) -> Self {
+        let (cache, scope) = cache.unzip();
         Self {
-            planner: ReadPlanner::new(offset..resume.range.end, !resume.is_range_signed),
+            planner: ReadPlanner::new(offset..resume.range.end, !resume.is_range_signed, scope),
             resume,
             pause: Pause::ForClient(None),
             first_span: None,
-            cache: None,
+            cache,
             responses: Vec::new(),
             unreviewed_bytes: None,
             backoff: Backoff::default(),
             has_checksum_mismatch: false,
+            timing: None,
         }
     }
 
@@ -123,11 +129,11 @@ impl BodyPlan {
 
     /// Returns `true` if the body [pauses](Pause) before its end.
     pub(crate) fn has_boundary(&self) -> bool {
-        self.planner.boundary < self.resume.range.end
+        self.planner.boundary() < self.resume.range.end
     }
 
     pub(crate) fn add_response(&mut self, response: OpenResponse) {
-        let id = self.planner.record_request(response.rest.clone());
+        let id = self.planner.add_request(response.rest.clone());
         self.accept(id, response);
     }
 
@@ -138,23 +144,25 @@ impl BodyPlan {
     }
 
     fn start_fill(&self, response: &mut OpenResponse, head: &ResponseHead) {
-        let range = response.rest.start..response.rest.end.min(self.planner.local_end);
+        let range = self.planner.storable_part(&response.rest);
         response.fill =
             self.cache.as_ref().filter(|_| !range.is_empty()).and_then(|cache| cache.start_fill(range, head));
     }
 
     fn accept(&mut self, id: ResponseId, response: OpenResponse) {
-        self.planner.record_acceptance(id, response.is_reusable);
+        self.planner.apply(Event::Accepted { id, is_reusable: response.is_reusable });
         self.responses.push((id, response));
         self.unreviewed_bytes = None;
     }
 
     pub(crate) fn apply_handover(&mut self, handover: Handover) {
         if handover.is_complete {
-            self.planner.earlier_responses().into_iter().for_each(|id| self.close(id));
+            self.planner.apply(Event::HandedOver);
+            let replaced = self.responses.extract_if(.., |(id, _)| !self.planner.has_response(*id));
+            replaced.for_each(|(_, response)| response.close());
         }
         handover.responses.into_iter().for_each(|response| self.add_response(response));
-        self.planner.boundary = handover.stripe_end;
+        self.planner.apply(Event::Boundary(handover.stripe_end));
     }
 
     pub(crate) fn next_step(&mut self) -> Step {
@@ -183,7 +191,7 @@ impl BodyPlan {
     }
 
     pub(crate) fn close(&mut self, id: ResponseId) {
-        self.planner.remove_response(id);
+        self.planner.apply(Event::Closed(id));
         self.take_response(id).into_iter().for_each(OpenResponse::close);
     }
 
@@ -195,7 +203,7 @@ impl BodyPlan {
                 && cache.find_span(position..position + 1, SpanKind::Shared).is_some()
         });
         if is_available {
-            self.planner.forget_cache_failures();
+            self.planner.apply(Event::CacheRecovered);
         }
         is_available
     }
@@ -210,7 +218,7 @@ impl BodyPlan {
     /// Records that the client was given the bytes before `position`.
     pub(crate) fn record_sent(&mut self, source: Option<ResponseId>, position: u64) {
         self.record_moved_bytes(position - self.planner.position());
-        self.planner.record_sent(source, position);
+        self.planner.apply(Event::Sent { source, position });
         self.cache.iter().for_each(|cache| cache.advance(position, self.planner.downloaded_bytes()));
     }
 
@@ -248,7 +256,7 @@ impl BodyPlan {
                     }
                 }
             };
-            requests.push(ShortcutRequest { id: self.planner.record_request(range.clone()), range, permit });
+            requests.push(ShortcutRequest { id: self.planner.add_request(range.clone()), range, permit });
         }
         Some(requests)
     }
@@ -275,9 +283,9 @@ impl BodyPlan {
             Err(error) => {
                 let is_transient =
                     matches!(error, PartError::Failed(AbortCause::OriginError | AbortCause::NoResponse));
-                self.planner
-                    .pause_shortcuts(is_transient.then(|| Instant::now() + self.backoff.next_delay()));
-                self.planner.remove_response(id);
+                let retry_at = is_transient.then(|| Instant::now() + self.backoff.next_delay());
+                self.planner.apply(Event::ShortcutsPaused(retry_at));
+                self.planner.apply(Event::Closed(id));
             }
         }
     }
@@ -288,7 +296,7 @@ impl BodyPlan {
             let start = response.rest.start;
             let result = response.poll_store(context, self.planner.read_limit(id));
             if response.rest.start > start {
-                self.planner.record_stored(id, response.rest.start);
+                self.planner.apply(Event::Stored { id, offset: response.rest.start });
                 self.record_moved_bytes(response.rest.start - start);
             }
             match result {
@@ -299,7 +307,7 @@ impl BodyPlan {
                 Poll::Ready(Ok(())) => response.close(),
                 Poll::Ready(Err(error)) => self.record_failure(&response, &error),
             }
-            self.planner.remove_response(id);
+            self.planner.apply(Event::Closed(id));
             self.unreviewed_bytes = None;
         }
     }
@@ -318,7 +326,7 @@ impl BodyPlan {
     /// `idle_timeout` without progress.
     pub(crate) fn hand_over_to_followers(&mut self, idle_timeout: Duration) {
         for (_, mut response) in self.responses.drain(..) {
-            if response.rest.start >= self.planner.local_end {
+            if self.planner.storable_part(&response.rest).is_empty() {
                 response.close();
                 continue;
             }

@@ -1,12 +1,14 @@
 //! An accepted response that has bytes of a read.
 
 use std::{
+    future::poll_fn,
     ops::Range,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use sidecar_net::buffer::bulk_buffer_size;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 use crate::{
     stream::{BodyTap, PumpError},
@@ -30,7 +32,7 @@ pub(crate) struct OpenResponse {
     pub(crate) was_held_back: bool,
     /// Another reader has asked for the bytes before this offset.
     demanded_end: u64,
-    pub(super) permit: Option<OwnedSemaphorePermit>,
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
 impl OpenResponse {
@@ -78,6 +80,40 @@ impl OpenResponse {
             self.exchange.record_received_bytes(count);
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Reads the body for no client, into the fill and past `inspect`. Fails if it pauses for `idle_timeout`, or if the
+    /// fill can take no more.
+    pub(crate) async fn drain(
+        mut self,
+        idle_timeout: Duration,
+        mut inspect: impl FnMut(&[u8]),
+    ) -> Result<(), PumpError> {
+        while !self.rest.is_empty() {
+            let stream = &mut self.exchange.connection.stream;
+            let receiving = poll_fn(|context| {
+                let fill = self.fill.as_mut().filter(|fill| fill.is_active());
+                let capacity = fill.map_or(Poll::Ready(usize::MAX), |fill| fill.poll_capacity(context));
+                let capacity = ready!(capacity);
+                if stream.input().is_empty() {
+                    ready!(stream.poll_fill(context, bulk_buffer_size(), bulk_buffer_size()))?;
+                }
+                Poll::Ready(Ok(stream.input().len().min(capacity)))
+            });
+            let count = timeout(idle_timeout, receiving).await.unwrap_or(Ok(0)).map_err(PumpError::Source)?;
+            let bytes = &stream.input()[..(count as u64).min(self.rest.end - self.rest.start) as usize];
+            let count = bytes.len();
+            (count != 0).ok_or(PumpError::Truncated)?;
+            inspect(bytes);
+            self.fill.iter_mut().for_each(|fill| fill.push(bytes));
+            stream.consume(count);
+            self.rest.start += count as u64;
+            if self.exchange.backend_id().is_some() {
+                self.exchange.record_received_bytes(count as u64);
+            }
+        }
+        self.close();
+        Ok(())
     }
 
     fn hold_back<T>(&mut self) -> Poll<T> {

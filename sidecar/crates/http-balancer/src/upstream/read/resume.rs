@@ -182,12 +182,24 @@ impl ResumePlan {
         (includes_part && size == self.object_size && self.is_same_version(response)).then_some(range)
     }
 
-    pub(super) fn is_same_version(&self, response: &ResponseHead) -> bool {
+    pub(crate) fn is_same_version(&self, response: &ResponseHead) -> bool {
         response.fields.get("etag") == Some(&self.etag)
     }
 }
 
-impl PartRequest<'_> {
+impl<'a> PartRequest<'a> {
+    /// Requests the bytes from `first` to `last` of whichever version is current. The sidecar must sign the request.
+    pub(crate) fn for_any_version(original: UpstreamRequest<'a>, first: u64, last: Option<u64>) -> Self {
+        let last = last.map(|last| last.to_string()).unwrap_or_default();
+        Self {
+            original,
+            omitted_headers: [original.edits.omitted_headers, &["range"]].concat(),
+            extra_lines: [original.edits.extra_lines, format!("Range: bytes={first}-{last}\r\n").as_bytes()]
+                .concat(),
+            fill_key: None,
+        }
+    }
+
     pub(crate) fn as_upstream_request(&self) -> UpstreamRequest<'_> {
         let edits = RequestEdits {
             omitted_headers: &self.omitted_headers,

@@ -5,6 +5,7 @@ mod appended_md5;
 mod credential_renewal;
 mod disk;
 mod disk_failures;
+mod first_reads;
 mod grants;
 mod oracle;
 mod origin;

@@ -91,6 +91,11 @@ pub(super) struct OriginState {
     pub(super) before_probe: Option<fn(&mut Self)>,
     /// If set, each response body pauses halfway until it acquires a permit.
     pub(super) body_gate: Option<Arc<Semaphore>>,
+    /// The time before each response, except to a path in `stalled`, which gets none once.
+    pub(super) latency: Duration,
+    pub(super) stalled: BTreeSet<String>,
+    /// If set, the response to a PUT has an ETag, so that the sidecar can keep the upload.
+    pub(super) sends_upload_etags: bool,
     /// If set, each response body pauses this long after every [`PACED_BYTES`].
     pub(super) pace: Option<Duration>,
     /// The body bytes that have been sent at that pace.
@@ -133,7 +138,7 @@ type OriginResponse = Response<Full<Bytes>>;
 impl OriginObject {
     pub(super) fn new(content: impl Into<Bytes>, content_type: &str, modified: i64) -> Self {
         let content = content.into();
-        let etag = format!("\"{}\"", hex::encode(&Sha256::digest(&content)[..4]));
+        let etag = format!("\"{}\"", hex::encode(&Sha256::digest(&content)[..16]));
         Self { content, content_type: content_type.to_owned(), modified, cache_control: None, etag }
     }
 }
@@ -185,6 +190,15 @@ async fn serve(
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
     let (mut head, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes());
+    let (latency, is_stalled) = {
+        let mut state = shared.lock().unwrap();
+        (state.latency, state.stalled.remove(head.uri.path()))
+    };
+    if is_stalled {
+        std::future::pending::<()>().await;
+    } else if !latency.is_zero() {
+        sleep(latency).await;
+    }
     let mut state = shared.lock().unwrap();
     let path = head.uri.path().to_owned();
     state.request_count += 1;
@@ -395,7 +409,11 @@ fn respond(
         Method::PUT => {
             let content_type = header_value(header::CONTENT_TYPE).unwrap_or("binary/octet-stream");
             state.objects.insert(path.to_owned(), OriginObject::new(body, content_type, now));
-            return empty_response(200);
+            let mut response = empty_response(200);
+            if state.sends_upload_etags {
+                response.headers_mut().insert(header::ETAG, state.objects[path].etag.parse().unwrap());
+            }
+            return response;
         }
         Method::DELETE => {
             state.objects.remove(path);

@@ -58,10 +58,6 @@ impl Call<'_> {
         self.node.get(key).is_some()
     }
 
-    pub(super) fn holds_collection(&self, key: &[u8]) -> bool {
-        self.node.get(key).is_some_and(|value| Kind::of(value.bytes).is_some())
-    }
-
     pub(super) fn edit<'a>(&'a mut self, kind: Kind, key: &'a [u8]) -> Editor<'a> {
         Editor { node: self.node, now: self.now, kind, key }
     }

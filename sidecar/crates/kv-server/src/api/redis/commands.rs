@@ -204,9 +204,7 @@ fn run_for_script(call: &mut Call<'_>, words: Arguments<'_>, may_write: bool) ->
         Access::Primary => false,
         Access::Read | Access::Write => !command.name.starts_with("eval"),
     };
-    if !is_allowed {
-        return Err(Error::Invalid("This Redis command is not allowed from script"));
-    }
+    is_allowed.ok_or(Error::Invalid("This Redis command is not allowed from script"))?;
     if !may_write && matches!(command.operation, Some(Put | Delete)) {
         return Err(Error::Invalid("Write commands are not allowed from read-only scripts."));
     }
@@ -248,12 +246,8 @@ impl Command {
     /// Looks up a command, and checks its keys and the number of its arguments.
     pub(super) fn find(name: &[u8], arguments: Arguments<'_>) -> Result<&'static Self, Error> {
         let command = Self::find_by_name(name).ok_or_else(|| unsupported::refuse(name, arguments))?;
-        if !command.argument_count.contains(&arguments.len()) {
-            return Err(Error::Arity(command.name));
-        }
-        if !command.all_keys(arguments, |key| !key.starts_with(RESERVED_PREFIX)) {
-            return Err(Error::ReservedKey);
-        }
+        command.argument_count.contains(&arguments.len()).ok_or(Error::Arity(command.name))?;
+        command.all_keys(arguments, |key| !key.starts_with(RESERVED_PREFIX)).ok_or(Error::ReservedKey)?;
         Ok(command)
     }
 

@@ -63,9 +63,7 @@ impl Connection<'_> {
     async fn run(&mut self) -> Result<(), Error> {
         let mut needed = 1;
         while self.exchange(needed).await? {
-            if self.api.check_overload() {
-                return Err(Error::Overloaded);
-            }
+            (!self.api.check_overload()).ok_or(Error::Overloaded)?;
             let next = self.process();
             let mailbox = self.session.client.mailbox.clone().filter(|mailbox| mailbox.is_unconfirmed.get());
             let needs_confirmation = mailbox.is_some() && self.api.local_store.node().may_have_peers();

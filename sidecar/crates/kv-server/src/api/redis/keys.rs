@@ -169,9 +169,7 @@ pub(super) fn scan(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
 pub(super) fn scan_fields(call: &mut Call<'_>, arguments: Arguments<'_>, kind: Kind) -> Outcome {
     let options = ScanOptions::parse(&arguments[1..])?;
     let collection = Collection::open(call.node, kind, arguments[0])?;
-    if options.wanted_type.is_some() {
-        return Err(Error::Syntax);
-    }
+    options.wanted_type.is_none().ok_or(Error::Syntax)?;
     let (mut fields, next) = collection.page(options.cursor, options.count, MAX_PAGE_BYTES);
     fields.retain(|[name, _]| glob::matches(options.pattern, name));
     call.reply.array(2);

@@ -32,9 +32,9 @@ pub(super) fn parse<'a>(input: &'a [u8], words: &mut Vec<&'a [u8]>) -> Result<Pa
         };
         let end = offset + length + 2;
         let Some(line) = input.get(offset..end) else { return needs(end) };
-        let Some(word) = line.strip_suffix(b"\r\n") else {
-            return Err(Error::Protocol("a bulk string does not have its declared length"));
-        };
+        let word = line
+            .strip_suffix(b"\r\n")
+            .ok_or(Error::Protocol("a bulk string does not have its declared length"))?;
         words.push(word);
         offset = end;
     }

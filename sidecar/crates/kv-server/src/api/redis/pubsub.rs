@@ -17,9 +17,7 @@ const MAX_NAME_BYTES: usize = 1024;
 
 pub(super) fn publish(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     check_names(&arguments[..1])?;
-    if arguments[1].len() > MAX_VALUE_LEN {
-        return Err(WriteError::ValueTooLarge(arguments[1].len()).into());
-    }
+    (arguments[1].len() <= MAX_VALUE_LEN).ok_or_else(|| WriteError::ValueTooLarge(arguments[1].len()))?;
     let receivers = call.node.subscriptions().flat_map(|topics| matching(topics, arguments[0]));
     let count: u64 = receivers.map(|(_, count)| count).sum();
     if count > 0 && !call.node.publish(words::encode(arguments)) {

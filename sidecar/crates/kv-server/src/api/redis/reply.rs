@@ -92,9 +92,7 @@ impl Replies {
             self.null();
             return Ok(false);
         };
-        if Kind::of(value.bytes).is_some() {
-            return Err(Error::WrongType);
-        }
+        Kind::of(value.bytes).is_none().ok_or(Error::WrongType)?;
         if self.copies_values {
             return self.optional_string(Some(value.bytes)).map(|()| true);
         }

@@ -1,7 +1,10 @@
 //! The commands that read and write values.
 
+use gossip::Node;
+
 use super::{
     call::{Arguments, Call, Outcome, integer},
+    collection::Kind,
     collection::is_reserved,
     decimal,
     error::Error,
@@ -30,10 +33,7 @@ pub(super) fn get_and_delete(call: &mut Call<'_>, arguments: Arguments<'_>) -> O
 
 pub(super) fn get_range(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let (start, end) = (integer(arguments[1])?, integer(arguments[2])?);
-    if call.holds_collection(arguments[0]) {
-        return Err(Error::WrongType);
-    }
-    let value = call.node.get(arguments[0]).map_or(&[][..], |value| value.bytes);
+    let value = get_string(call.node, arguments[0])?.unwrap_or_default();
     let index = |offset: i64| {
         if offset < 0 { value.len().saturating_sub(offset.unsigned_abs() as usize) } else { offset as usize }
     };
@@ -42,18 +42,12 @@ pub(super) fn get_range(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcom
 }
 
 pub(super) fn length(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    if call.holds_collection(arguments[0]) {
-        return Err(Error::WrongType);
-    }
-    call.reply_integer(call.node.get(arguments[0]).map_or(0, |value| value.bytes.len()))
+    call.reply_integer(get_string(call.node, arguments[0])?.map_or(0, <[u8]>::len))
 }
 
 pub(super) fn append(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let key = arguments[0];
-    if call.holds_collection(key) {
-        return Err(Error::WrongType);
-    }
-    let value = [call.node.get(key).map_or(&[][..], |value| value.bytes), arguments[1]].concat();
+    let value = [get_string(call.node, key)?.unwrap_or_default(), arguments[1]].concat();
     check_string(&value)?;
     call.put(key, &value, call.node.remaining_ttl(call.now, key))?;
     call.reply_integer(value.len())
@@ -129,22 +123,27 @@ pub(super) fn increment<const SIGN: i64>(call: &mut Call<'_>, arguments: Argumen
     let amount = amount.checked_mul(SIGN).ok_or(Error::Invalid("decrement would overflow"))?;
     match call.node.increment(call.now, arguments[0], amount) {
         Ok(total) => call.reply_integer(total),
-        Err(_) if call.holds_collection(arguments[0]) => Err(Error::WrongType),
+        Err(_) if get_string(call.node, arguments[0]).is_err() => Err(Error::WrongType),
         Err(error) => Err(error.into()),
     }
 }
 
 pub(super) fn increment_by_float(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let key = arguments[0];
-    if call.holds_collection(key) {
-        return Err(Error::WrongType);
-    }
-    let number = decimal::parse(call.node.get(key).map_or(b"0", |value| value.bytes));
+    let number = decimal::parse(get_string(call.node, key)?.unwrap_or(b"0"));
     let (number, amount) = number.zip(decimal::parse(arguments[1])).ok_or(decimal::NOT_A_FLOAT)?;
     let total = decimal::add(number, amount)?;
     call.put(key, total.as_bytes(), call.node.remaining_ttl(call.now, key))?;
     call.reply.string(total.as_bytes());
     Ok(())
+}
+
+/// Returns the value of a key, or an error if the key holds a collection.
+fn get_string<'a>(node: &'a Node, key: &[u8]) -> Result<Option<&'a [u8]>, Error> {
+    match node.get(key) {
+        Some(value) if Kind::of(value.bytes).is_some() => Err(Error::WrongType),
+        value => Ok(value.map(|value| value.bytes)),
+    }
 }
 
 fn check_string(value: &[u8]) -> Outcome {

@@ -15,10 +15,10 @@ use sidecar_net::datagrams::{
 
 /// One received message: a single datagram, or several coalesced datagrams of `segment_size` bytes, of which
 /// the last may be shorter.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, derive_ctor::ctor)]
 pub(super) struct Payload<'a> {
-    bytes: &'a [u8],
-    segment_size: usize,
+    pub(super) bytes: &'a [u8],
+    pub(super) segment_size: usize,
 }
 
 /// A position in a list of payloads: the index of the next payload to send and a byte offset into it.
@@ -58,14 +58,6 @@ struct SendBatch<'a> {
 }
 
 impl<'a> Payload<'a> {
-    pub(super) fn new(bytes: &'a [u8], segment_size: usize) -> Self {
-        Self { bytes, segment_size }
-    }
-
-    pub(super) fn to_bytes_and_segment_size(self) -> (Vec<u8>, usize) {
-        (self.bytes.to_vec(), self.segment_size)
-    }
-
     pub(super) fn byte_count(&self) -> u64 {
         self.bytes.len() as u64
     }

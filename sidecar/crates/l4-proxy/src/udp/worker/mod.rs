@@ -17,6 +17,7 @@ use std::{
     os::fd::AsFd,
     rc::{Rc, Weak},
     sync::Arc,
+    sync::atomic::Ordering::Relaxed,
     time::Duration,
 };
 
@@ -333,7 +334,7 @@ impl UdpWorker {
         if evicted.is_some() {
             // Update the counter before freeing the slot, so that anyone who sees the free slot also sees the
             // eviction.
-            self.counters.record_eviction();
+            self.counters.evicted_sessions.fetch_add(1, Relaxed);
             self.publish_session_activity(None);
         }
         evicted.is_some()
@@ -711,10 +712,9 @@ impl UdpWorker {
         let senders =
             self.misrouted_senders.iter().enumerate().filter(|(index, _)| *index != self.worker_index);
         for (_, sender) in senders {
-            for payload in payloads {
-                let (bytes, segment_size) = payload.to_bytes_and_segment_size();
+            for &Payload { bytes, segment_size } in payloads {
                 // If the channel is full, drop the datagram, as a full socket buffer would.
-                let _ = sender.try_send(MisroutedDatagram { client, bytes, segment_size });
+                let _ = sender.try_send(MisroutedDatagram { client, bytes: bytes.to_vec(), segment_size });
             }
         }
     }

@@ -35,7 +35,7 @@ const MAX_RETRANSMIT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Dropping the driver resets the tunnel's streams.
 pub(in crate::mesh) struct TunnelDriver {
-    tunnel: Arc<SharedTunnel>,
+    pub(in crate::mesh) tunnel: Arc<SharedTunnel>,
     io: SessionIo,
 }
 
@@ -84,10 +84,6 @@ impl TunnelDriver {
         let tunnel = Arc::new(SharedTunnel { session: Mutex::new(session), socket, liveness, handshake });
         set.insert(&tunnel);
         Ok(Box::new(Self { tunnel, io }))
-    }
-
-    pub(in crate::mesh) fn tunnel(&self) -> &Arc<SharedTunnel> {
-        &self.tunnel
     }
 
     /// Runs the tunnel until it closes, and calls `accept` for each stream that the peer opens.

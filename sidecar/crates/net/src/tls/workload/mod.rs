@@ -50,8 +50,8 @@ pub struct IdentityFiles {
 #[derive(Debug)]
 pub struct IdentityCredentials {
     certificate: Option<IdentityCertificate>,
-    /// The CAs that had not expired at load time.
-    roots: Arc<RootCertStore>,
+    /// The CAs that had not expired at load time. There may be none yet.
+    pub roots: Arc<RootCertStore>,
     /// The earliest expiry among `roots`, as a Unix timestamp.
     roots_expiry: i64,
     fingerprint: Vec<u64>,
@@ -149,11 +149,6 @@ impl IdentityCredentials {
     /// Returns `true` if a CA has expired since the files were loaded, so that they must be loaded again.
     pub fn has_expired_root(&self) -> bool {
         self.roots_expiry <= now()
-    }
-
-    /// Returns the CAs for verifying peers, which may still be empty.
-    pub fn roots(&self) -> &Arc<RootCertStore> {
-        &self.roots
     }
 }
 

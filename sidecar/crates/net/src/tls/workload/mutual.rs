@@ -75,7 +75,7 @@ impl MutualTls {
     /// Returns the configuration for accepting a new connection.
     pub fn server_config(&self) -> Result<Arc<ServerConfig>, Problem> {
         self.get_or_build(&self.server_config, |credentials, local_cert| {
-            let verifier = self.client_verifier(Arc::clone(credentials.roots()), local_cert)?;
+            let verifier = self.client_verifier(Arc::clone(&credentials.roots), local_cert)?;
             let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
                 .with_protocol_versions(&self.versions)
                 .map_err(tls_error)?
@@ -92,7 +92,7 @@ impl MutualTls {
     pub fn client_config(&self) -> Result<Arc<ClientConfig>, Problem> {
         self.get_or_build(&self.client_config, |credentials, local_cert| {
             let verifier = ServerVerifier::Identity {
-                roots: Arc::clone(credentials.roots()),
+                roots: Arc::clone(&credentials.roots),
                 authorizer: self.authorizer(local_cert),
             };
             let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
@@ -114,7 +114,7 @@ impl MutualTls {
             &self.client_policy,
             IdentityCredentials::certificate_ignoring_expiry,
             |credentials, local_cert| {
-                let mut roots = RootCertStore::clone(credentials.roots());
+                let mut roots = RootCertStore::clone(&credentials.roots);
                 roots.extend(credentials.rotation.retired_cas.iter().cloned());
                 let roots = Arc::new(roots);
                 let keys: Vec<&[u8]> = roots.roots.iter().map(|ca| &*ca.subject_public_key_info).collect();

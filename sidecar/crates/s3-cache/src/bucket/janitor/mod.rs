@@ -28,7 +28,7 @@ use super::{
     listing::{ListedObject, ListedPiece, list_objects},
     store::{CLEANUP_SCHEDULE_OBJECT_NAME, CacheStore, MAX_CONCURRENT_DELETES},
 };
-use crate::{StoreError, metrics::EvictionReason};
+use crate::{Result, StoreError, metrics::EvictionReason};
 
 /// Usage above this percentage of the capacity triggers eviction.
 const HIGH_WATERMARK_PERCENT: u64 = 90;
@@ -106,7 +106,7 @@ impl Janitor {
     }
 
     /// Runs a cleanup if one is due or `urgent` is set. Returns the number of seconds until the next one.
-    async fn clean_if_due(&self, urgent: bool) -> Result<i64, StoreError> {
+    async fn clean_if_due(&self, urgent: bool) -> Result<i64> {
         let bucket = self.0.bucket().clone();
         let name = bucket.metadata_path(CLEANUP_SCHEDULE_OBJECT_NAME);
         let (schedule, etag) = match bucket.get_small_object(&name, MAX_SCHEDULE_BYTES).await? {
@@ -145,7 +145,7 @@ impl Janitor {
         bucket: &Bucket,
         previous: &CleanupSchedule,
         is_full: bool,
-    ) -> Result<CleanupSchedule, StoreError> {
+    ) -> Result<CleanupSchedule> {
         self.delete_legacy_data(bucket).await?;
         let last_read = self.update_last_read_table(bucket).await?;
         let now = now();
@@ -196,7 +196,7 @@ impl Janitor {
         mut listed: ListedObject,
         previous: &CleanupSchedule,
         now: i64,
-    ) -> Result<ListedObject, StoreError> {
+    ) -> Result<ListedObject> {
         let grace = OBSOLETE_PIECE_GRACE_PERIOD_SECS.cast_signed();
         let is_old = |modified: i64| modified + grace < now;
         // Skip objects that the previous cleanup has already checked and that have not changed since.
@@ -229,7 +229,7 @@ impl Janitor {
     }
 
     /// Deletes the data in format v1, which is never read.
-    async fn delete_legacy_data(&self, bucket: &Bucket) -> Result<(), StoreError> {
+    async fn delete_legacy_data(&self, bucket: &Bucket) -> Result<()> {
         loop {
             let objects = bucket.list(&bucket.legacy_prefix, None).await?.objects;
             if objects.is_empty() {
@@ -242,7 +242,7 @@ impl Janitor {
 
     /// Loads the table of last-read times, and updates it with the reads that sidecars have logged since the
     /// last cleanup.
-    async fn update_last_read_table(&self, bucket: &Bucket) -> Result<LastReadTable, StoreError> {
+    async fn update_last_read_table(&self, bucket: &Bucket) -> Result<LastReadTable> {
         let name = bucket.metadata_path(LAST_READ_TABLE_OBJECT_NAME);
         let stored = bucket.get_small_object(&name, LastReadTable::ENCODED_LEN).await?;
         let mut last_read = LastReadTable::decode(&stored.map_or_else(Vec::new, |(log, _)| log));

@@ -49,6 +49,51 @@ async fn single_scan_keeps_reused_objects() {
     assert_eq!(scan(&cache, 0..32, 128).await, 100);
 }
 
+/// Prefetches objects of 128 KiB while there is room, and returns the end of those that were stored.
+async fn prefetch(cache: &DiskCache, numbers: Range<u32>) -> u32 {
+    let size = 128 << 10;
+    for number in numbers.clone() {
+        let Some(reservation) = cache.room().reserve(size) else { return number };
+        let version = ObjectVersion { size, ..version() };
+        let mut fill = cache.start_fill(numbered_key(number), &version, true, 0..size).unwrap();
+        fill.mark_as_prefetch(reservation);
+        fill.push(&vec![0; size as usize]);
+        drop(fill);
+        cache.flush().await;
+    }
+    numbers.end
+}
+
+#[tokio::test]
+async fn unread_prefetches_displace_nothing() {
+    for read_count in [1, 20, 50, 56] {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = open(directory.path(), "8Mi").await;
+        scan(&cache, 0..read_count, 128).await;
+        cache.flush().await;
+        let end = prefetch(&cache, 100..200).await;
+        assert_eq!(read_count + end - 100, 63, "prefetches take all room, and no more");
+        assert_eq!(scan(&cache, 100..101, 128).await, 100);
+        scan(&cache, read_count..60, 128).await;
+        assert_eq!([scan(&cache, 0..60, 128).await, scan(&cache, 100..101, 128).await], [100, 100]);
+    }
+}
+
+#[tokio::test]
+async fn reservations_share_the_room() {
+    let directory = tempfile::tempdir().unwrap();
+    let cache = open(directory.path(), "8Mi").await;
+    cache.flush().await;
+    let first = cache.room().reserve(5 << 20).unwrap();
+    assert!(
+        cache.room().reserve(5 << 20).is_none()
+            && cache.room().reserve(u64::MAX).is_none()
+            && cache.room().unreserved_bytes() < 3 << 20
+    );
+    drop(first);
+    assert_eq!(cache.room().unreserved_bytes(), 8 << 20);
+}
+
 #[tokio::test]
 async fn full_cache_stores_large_object_in_one_read() {
     let directory = tempfile::tempdir().unwrap();

@@ -120,10 +120,7 @@ impl MergedFlags {
                     arguments.next_if(|next| !is_flag(next))
                 }
             });
-            match value {
-                Some(value) => self.add_text(setting, value)?,
-                None => return Err(format!("--{name}: a value is required")),
-            }
+            self.add_text(setting, value.ok_or_else(|| format!("--{name}: a value is required"))?)?;
         }
         Ok(unrecognized)
     }

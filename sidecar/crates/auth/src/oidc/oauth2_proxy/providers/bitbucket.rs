@@ -5,7 +5,7 @@ use crds::config::LoginProvider;
 use super::json::{items, read_linked_pages, text, user_claims, validate_url};
 use crate::oidc::{
     api::{ApiClient, encode_component, origin},
-    error_response::IssuerError,
+    error_response::Result,
     identity::IssuedIdentity,
 };
 
@@ -15,7 +15,7 @@ pub(super) async fn identify(
     api: &ApiClient,
     settings: &LoginProvider,
     user: &mut IssuedIdentity,
-) -> Result<(), IssuerError> {
+) -> Result<()> {
     let emails_url = validate_url(settings)?;
     let base = origin(emails_url);
     let emails = api.get_json(emails_url.as_str()).await?;

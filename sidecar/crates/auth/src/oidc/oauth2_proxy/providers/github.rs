@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::json::{MAX_PAGES, items, text, too_many_pages, user_claims, validate_url};
 use crate::oidc::{
     api::{ApiClient, encode_component, origin, parse_json},
-    error_response::{IssuerError, issuer_failure},
+    error_response::{Result, issuer_failure},
     identity::IssuedIdentity,
 };
 
@@ -23,7 +23,7 @@ pub(super) async fn identify(
     settings: &LoginProvider,
     admin_token: Option<&str>,
     user: &mut IssuedIdentity,
-) -> Result<(), IssuerError> {
+) -> Result<()> {
     let base = api_base(validate_url(settings)?);
     let account = api.get_json(&format!("{base}/user")).await?;
     let login =
@@ -68,7 +68,7 @@ fn api_base(validate_url: &HttpUrl) -> String {
 }
 
 /// Reads pages until one is empty. A short page is not the last one, because Gitea ignores `per_page`.
-async fn read_list(api: &ApiClient, url: &str) -> Result<Vec<Value>, IssuerError> {
+async fn read_list(api: &ApiClient, url: &str) -> Result<Vec<Value>> {
     let mut elements = Vec::new();
     for number in 1..=MAX_PAGES {
         match items(&api.get_json(&format!("{url}?page={number}&per_page=100")).await?) {
@@ -102,7 +102,7 @@ fn check_groups(required: &RequiredMembership, groups: &[String]) -> Result<(), 
 }
 
 /// Returns `true` if the user can push to the repository, or can read it although it is private.
-async fn has_repository_access(api: &ApiClient, url: &str) -> Result<bool, IssuerError> {
+async fn has_repository_access(api: &ApiClient, url: &str) -> Result<bool> {
     let response = api.get(url).await?;
     if response.status() == StatusCode::NOT_FOUND {
         return Ok(false);
@@ -112,7 +112,7 @@ async fn has_repository_access(api: &ApiClient, url: &str) -> Result<bool, Issue
     Ok(permissions["push"] == true || repository["private"] == true && permissions["pull"] == true)
 }
 
-async fn is_collaborator(api: &ApiClient, repository_url: &str, login: &str) -> Result<bool, IssuerError> {
+async fn is_collaborator(api: &ApiClient, repository_url: &str, login: &str) -> Result<bool> {
     let url = format!("{repository_url}/collaborators/{}", encode_component(login));
     match api.get(&url).await?.status() {
         StatusCode::NO_CONTENT => Ok(true),

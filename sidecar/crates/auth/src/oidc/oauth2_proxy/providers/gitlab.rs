@@ -6,7 +6,7 @@ use super::json::{UNVERIFIED_EMAIL, is_email_verified};
 use crate::oidc::{
     api::{ApiClient, encode_component, origin, parse_json},
     discovery::IssuerEndpoints,
-    error_response::{IssuerError, issuer_failure},
+    error_response::{Result, issuer_failure},
     identity::IssuedIdentity,
 };
 
@@ -15,7 +15,7 @@ pub(super) async fn complete_identity(
     settings: &LoginProvider,
     endpoints: &IssuerEndpoints,
     user: &mut IssuedIdentity,
-) -> Result<(), IssuerError> {
+) -> Result<()> {
     let info = user.user_info.clone();
     let info =
         info.ok_or_else(|| issuer_failure("GitLab returned no UserInfo; check the application's scopes"))?;

@@ -7,7 +7,7 @@ use crate::{
     claims::Claims,
     oidc::{
         api::{ApiClient, origin},
-        error_response::{IssuerError, issuer_failure},
+        error_response::{IssuerError, Result, issuer_failure},
     },
 };
 
@@ -41,7 +41,7 @@ pub(super) fn user_claims(name: Option<&str>, email: Option<&str>, groups: Vec<S
 }
 
 /// Returns the validation URL, from which GitHub's and Bitbucket's API URLs are derived.
-pub(super) fn validate_url(settings: &LoginProvider) -> Result<&HttpUrl, IssuerError> {
+pub(super) fn validate_url(settings: &LoginProvider) -> Result<&HttpUrl> {
     settings
         .validate_url
         .as_ref()
@@ -53,7 +53,7 @@ pub(super) async fn read_linked_pages(
     api: &ApiClient,
     first_page: &str,
     [items_field, link_field]: [&str; 2],
-) -> Result<Vec<Value>, IssuerError> {
+) -> Result<Vec<Value>> {
     let origin_of = |url: &str| url.parse().ok().map(|url| origin(&url));
     let mut elements = Vec::new();
     let mut url = first_page.to_owned();

@@ -9,7 +9,7 @@ use crate::{
     oidc::{
         api::{ApiClient, origin},
         discovery::IssuerEndpoints,
-        error_response::IssuerError,
+        error_response::Result,
         identity::IssuedIdentity,
         verifier::decode_unverified,
     },
@@ -50,10 +50,7 @@ fn tenant(claims: &Claims) -> Option<&str> {
 }
 
 /// Reads the groups from Microsoft Graph if the user has too many for the ID token.
-pub(super) async fn resolve_group_overage(
-    api: &ApiClient,
-    user: &mut IssuedIdentity,
-) -> Result<(), IssuerError> {
+pub(super) async fn resolve_group_overage(api: &ApiClient, user: &mut IssuedIdentity) -> Result<()> {
     let Some(claims) = user.id_token_claims.as_ref().filter(|_| user.denial.is_none()) else { return Ok(()) };
     user.extra_groups = Some(match claims.find("_claim_names.groups") {
         Some(_) => {
@@ -72,7 +69,7 @@ pub(super) async fn complete_azure_identity(
     settings: &LoginProvider,
     endpoints: &IssuerEndpoints,
     user: &mut IssuedIdentity,
-) -> Result<(), IssuerError> {
+) -> Result<()> {
     if user.email().is_none() {
         let access = decode_unverified(user.access_token()).unwrap_or_default();
         user.set_claim("email", access.find("email").cloned());
@@ -104,7 +101,7 @@ fn graph_origin(endpoints: &IssuerEndpoints) -> String {
     endpoints.user_info.as_ref().map_or_else(|| GRAPH_ORIGIN.to_owned(), origin)
 }
 
-async fn read_groups(api: &ApiClient, url: &str, field: &str) -> Result<Vec<String>, IssuerError> {
+async fn read_groups(api: &ApiClient, url: &str, field: &str) -> Result<Vec<String>> {
     let api = api.clone().with_header("consistencylevel", "eventual");
     let groups = read_linked_pages(&api, url, ["value", "@odata.nextLink"]).await?;
     Ok(groups.iter().filter_map(|group| text(&group[field])).map(str::to_owned).collect())

@@ -21,7 +21,7 @@ use self::google::Directory;
 use crate::oidc::{
     api::{ApiClient, append_query, encode_component},
     discovery::IssuerEndpoints,
-    error_response::{IssuerError, issuer_failure},
+    error_response::{IssuerError, Result, issuer_failure},
     identity::IssuedIdentity,
 };
 
@@ -81,7 +81,7 @@ impl Provider {
         &self,
         endpoints: &IssuerEndpoints,
         user: &mut IssuedIdentity,
-    ) -> Result<(), IssuerError> {
+    ) -> Result<()> {
         self.inspect_tokens(user);
         let settings = &self.settings;
         let api = &self.authorized_api(user.access_token());
@@ -136,7 +136,7 @@ impl Provider {
     }
 
     /// Checks the access token at the validation URL, if there is one.
-    pub(in crate::oidc) async fn validate_access_token(&self, token: &str) -> Result<(), IssuerError> {
+    pub(in crate::oidc) async fn validate_access_token(&self, token: &str) -> Result<()> {
         let Some(url) = &self.settings.validate_url else { return Ok(()) };
         let response = match self.settings.kind {
             ProviderKind::Google => {

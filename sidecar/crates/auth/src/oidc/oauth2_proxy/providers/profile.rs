@@ -7,7 +7,7 @@ use super::json::{UNVERIFIED_EMAIL, is_email_verified, items, text, user_claims}
 use crate::oidc::{
     api::{ApiClient, append_query},
     discovery::IssuerEndpoints,
-    error_response::{IssuerError, issuer_failure},
+    error_response::{Result, issuer_failure},
     identity::IssuedIdentity,
 };
 
@@ -16,7 +16,7 @@ pub(super) async fn identify(
     settings: &LoginProvider,
     endpoints: &IssuerEndpoints,
     user: &mut IssuedIdentity,
-) -> Result<(), IssuerError> {
+) -> Result<()> {
     let url = endpoints.user_info.as_ref().or(settings.validate_url.as_ref());
     let url = url
         .ok_or_else(|| issuer_failure("the provider's profile URL is unknown; set endpoints.userInfo"))?
@@ -53,7 +53,7 @@ pub(super) async fn identify(
 }
 
 /// Takes the email address from UserInfo, where login.gov must report it as verified.
-pub(super) fn require_verified_user_info(user: &mut IssuedIdentity) -> Result<(), IssuerError> {
+pub(super) fn require_verified_user_info(user: &mut IssuedIdentity) -> Result<()> {
     let info = user
         .user_info
         .as_ref()

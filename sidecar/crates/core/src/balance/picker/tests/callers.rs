@@ -94,6 +94,14 @@ pub(super) const HEALTHY: Server = Server {
     recovers_at: f64::INFINITY,
 };
 
+struct Request {
+    guard: InFlightGuard<()>,
+    result: AttemptOutcome,
+    latency: f64,
+    /// The second at which a stream ends. Set until its head arrives.
+    stream_end: Option<f64>,
+}
+
 /// A server's workers, by the nanosecond at which each becomes free.
 struct Workers {
     busy_until: BinaryHeap<Reverse<u64>>,
@@ -178,14 +186,22 @@ impl Scenario {
         // Every method gets the same requests.
         let mut traffic = fastrand::Rng::with_seed(seed);
         let mut choices = traffic.fork();
-        let mut in_flight: BTreeMap<(u64, usize), (InFlightGuard<()>, AttemptOutcome, f64)> = BTreeMap::new();
+        let mut in_flight: BTreeMap<(u64, usize), Request> = BTreeMap::new();
         let mut outcome = Outcome { shares: vec![0.0; self.servers.len()], ..Outcome::default() };
         let mut now = 0.0;
         for number in 0..self.requests {
             now -= (1.0 - traffic.f64()).ln() / self.rate;
             while let Some(entry) = in_flight.first_entry().filter(|entry| entry.key().0 <= nanos(now)) {
-                let (request, result, latency) = entry.remove();
-                request.backend().record_outcome(result, Duration::from_secs_f64(latency));
+                let ((_, number), mut request) = entry.remove_entry();
+                if let Some(end) = request.stream_end.take() {
+                    request.guard.record_head(true);
+                    in_flight.insert((nanos(end), number), request);
+                } else {
+                    request
+                        .guard
+                        .backend()
+                        .record_outcome(request.result, Duration::from_secs_f64(request.latency));
+                }
             }
             let caller = traffic.usize(..self.callers);
             if !matches!(method, Method::Unlearning | Method::PlainService) {
@@ -218,13 +234,10 @@ impl Scenario {
             };
             let is_local = index % 3 == self.zone_of(caller);
             let latency = latency + ROUND_TRIPS[usize::from(!is_local)];
-            let end = now
-                + latency
-                + if is_stream && result == AttemptOutcome::Success { wait_for_event } else { 0.0 };
-            in_flight.insert(
-                (nanos(end), number),
-                (pickers[caller].try_start_request(index).unwrap(), result, latency),
-            );
+            let stream_end =
+                (is_stream && result == AttemptOutcome::Success).then_some(now + latency + wait_for_event);
+            let guard = pickers[caller].try_start_request(index).unwrap();
+            in_flight.insert((nanos(now + latency), number), Request { guard, result, latency, stream_end });
             if number >= self.warm_up {
                 let weight = 1.0 / (self.requests - self.warm_up) as f64;
                 outcome.shares[index] += weight;

@@ -1,17 +1,70 @@
 //! Judges what the methods learn from the answers, with [simulated callers](super::callers).
 
+use std::time::Duration;
+
 use super::{
     callers::{HEALTHY, Method, Outcome, Scenario, Server},
     *,
 };
+use crate::balance::liveness::EPOCH;
 
 /// In no scenario may the default be worse than a plain Service, or than the method that it has replaced.
 #[test]
 fn default_is_never_worse_than_plain_service_or_least_request() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first = number("BALANCE_SEED", 0);
+    assert_never_worse(first..first + number("BALANCE_SCENARIOS", 8));
+}
+
+/// A cold, avoided or rejecting backend holds fewer of them than the others.
+#[test]
+fn streams_and_long_polls_do_not_mislead_the_default() {
+    assert_never_worse([20, 93, 198, 211, 389]);
+}
+
+/// Each of 40 callers sees only a few answers from each backend.
+#[test]
+fn failing_backends_do_not_attract_callers_with_few_requests() {
+    assert_never_worse([1262, 1381]);
+}
+
+#[test]
+fn nearly_full_backends_are_not_flooded_in_turn() {
+    assert_never_worse([1295, 1306]);
+}
+
+/// One of two backends fails a tenth of its calls, and a queue forms at the other behind an expensive request.
+#[test]
+fn avoided_backend_relieves_a_long_queue() {
+    assert_never_worse([5136, 5221]);
+}
+
+/// Two of three backends fail a tenth of their calls, and lack the capacity for the share of the third, which fails more.
+#[test]
+fn errors_do_not_count_twice_against_relief() {
+    assert_never_worse([9331]);
+}
+
+/// One of two backends is ten times slower, and both reject what they cannot start at once.
+#[test]
+fn slow_backend_takes_what_a_full_one_would_reject() {
+    assert_never_worse([9122]);
+}
+
+#[test]
+fn rejections_of_cold_backends_do_not_flood_a_full_one() {
+    assert_never_worse([5208]);
+}
+
+/// 14 of 20 backends fail every call.
+#[test]
+fn few_working_backends_are_not_crowded() {
+    assert_never_worse([1279]);
+}
+
+fn assert_never_worse(seeds: impl IntoIterator<Item = u64>) {
     let mut regressions = Vec::new();
-    for seed in first..first + number("BALANCE_SCENARIOS", 8) {
+    for seed in seeds {
         let scenario = draw_scenario(seed);
         let runs = |method| (0..20).map(|run| scenario.run(method, run)).collect::<Vec<_>>();
         let default = runs(Method::Default);
@@ -109,6 +162,20 @@ fn errors_that_all_backends_share_do_not_hide_a_slow_one() {
 }
 
 #[test]
+fn slow_backend_keeps_its_share_while_the_others_reject() {
+    for (error, acceptance) in [(AttemptOutcome::ServerError, 0.5), (AttemptOutcome::Throttled, 1.0)] {
+        let picker = build_picker(&[site("a", &[spec(UP); 3])]);
+        for (backend, millis) in picker.backends.iter().zip([100, 10, 10]) {
+            (0..50)
+                .for_each(|_| backend.answers.record(AttemptOutcome::Success, Duration::from_millis(millis)));
+            backend.answers.record(error, Duration::ZERO);
+        }
+        picker.learn(*EPOCH + Duration::from_secs(1));
+        assert_eq!(picker.backends[0].acceptance(), acceptance, "{error:?}");
+    }
+}
+
+#[test]
 fn written_method_does_not_learn_latency() {
     let scenario = with_first(Server { slowness: 10.0, ..HEALTHY });
     assert_eq!(
@@ -131,6 +198,101 @@ fn quick_failures_attract_no_requests_with_any_method() {
             let failed = scenario.run(Method::Default, 1).failed;
             assert!(failed < 0.02 * failing as f64, "{outcome:?}, {failing} at {share}: {failed}");
         }
+    }
+}
+
+fn start_requests(picker: &BackendPicker<()>, index: usize, count: usize) -> Vec<InFlightGuard<()>> {
+    (0..count).map(|_| picker.try_start_request(index).unwrap()).collect()
+}
+
+#[test]
+fn many_streams_only_break_ties() {
+    for (fields, is_stream, waiting, expected) in [
+        ("", true, 1, "a1"),
+        ("", true, 0, "a2"),
+        ("", false, 1, "a2"),
+        (", balance: LeastRequest", true, 1, "a2"),
+    ] {
+        let picker = build_picker_with(fields, &[site("a", &[spec(UP); 2])]);
+        let mut answered = [start_requests(&picker, 0, 100), start_requests(&picker, 1, 20)];
+        answered.iter_mut().flatten().for_each(|request| request.record_head(is_stream));
+        let waiting = start_requests(&picker, 1, waiting);
+        assert_eq!(picked_backends(&picker), [expected], "{fields} {is_stream} {}", waiting.len());
+        drop(answered);
+        assert_eq!(picker.backends[0].answers.lingering.discount(), 0.0);
+    }
+}
+
+#[test]
+fn long_polls_stop_counting_unless_the_backend_is_stuck() {
+    for (answering, millis, expected) in [(0..2, 1100, "a1"), (0..2, 120, "a2"), (1..2, 1100, "a2")] {
+        let picker = build_picker(&[site("a", &[spec(UP); 2])]);
+        let long_polls = start_requests(&picker, 0, 100);
+        for backend in &picker.backends[answering.clone()] {
+            backend.record_outcome(AttemptOutcome::Success, Duration::from_millis(10));
+        }
+        picker.learn(*EPOCH + Duration::from_millis(millis));
+        let _waiting = start_requests(&picker, 1, 20);
+        assert_eq!(picked_backends(&picker), [expected], "{answering:?} {millis}");
+        drop(long_polls);
+        assert_eq!(picker.backends[0].answers.lingering.discount(), 0.0);
+    }
+}
+
+#[test]
+fn relief_depends_on_queue_weight_and_method() {
+    for (fields, weight, waiting, is_tried, relieves) in [
+        ("", 1, 20, false, true),
+        ("", 1, 1, false, false),
+        ("", 1, 2, false, true),
+        ("", 10, 10, false, false),
+        ("", 1, 20, true, false),
+        (", balance: LeastRequest", 1, 20, false, false),
+    ] {
+        let picker = build_picker_with(fields, &[site("a", &[spec(UP).with_weight(weight), spec(UP)])]);
+        picker.backends[0].set_weight(weight);
+        for (backend, errors) in picker.backends.iter().zip([0, 100]) {
+            (0..errors).for_each(|_| backend.answers.record(AttemptOutcome::Throttled, Duration::ZERO));
+            (errors..1000).for_each(|_| backend.answers.record(AttemptOutcome::Success, Duration::ZERO));
+        }
+        picker.learn(*EPOCH + Duration::from_secs(1));
+        assert_eq!(picker.backends[1].acceptance(), 0.5);
+        let _waiting = start_requests(&picker, 0, waiting);
+        let tried = |backend: &Backend<()>| is_tried && backend.id == picker.backends[1].id;
+        // This draw leaves the avoided backend out of the candidates.
+        let picked = picker.pick(&PickHint::default(), tried, |bound| 998 % bound);
+        assert_eq!(picked, PickResult::Backend(relieves.into()), "{fields} {weight} {waiting} {is_tried}");
+    }
+}
+
+#[test]
+fn backend_is_full_at_the_load_of_a_recent_rejection() {
+    // The other backend's latency in milliseconds, and its errors.
+    let [slow, failing] = [(100, 0), (10, 30)];
+    for (outcome, load_at_review, millis, (latency, errors), relieves) in [
+        (AttemptOutcome::Throttled, 2, 500, slow, true),
+        (AttemptOutcome::Unavailable, 2, 500, slow, true),
+        (AttemptOutcome::ServerError, 2, 500, slow, false),
+        (AttemptOutcome::Throttled, 3, 500, slow, false),
+        (AttemptOutcome::Throttled, 2, 66_000, slow, false),
+        (AttemptOutcome::Throttled, 2, 500, failing, false),
+    ] {
+        let picker = build_picker(&[site("a", &[spec(UP); 2])]);
+        for (backend, millis) in picker.backends.iter().zip([10, latency]) {
+            (0..50)
+                .for_each(|_| backend.answers.record(AttemptOutcome::Success, Duration::from_millis(millis)));
+        }
+        (0..errors)
+            .for_each(|_| picker.backends[1].answers.record(AttemptOutcome::ServerError, Duration::ZERO));
+        (1..4).for_each(|review| picker.learn(*EPOCH + review * Duration::from_millis(100)));
+        let mut requests = start_requests(&picker, 0, 3);
+        picker.backends[0].record_outcome(outcome, Duration::ZERO);
+        requests.truncate(load_at_review);
+        picker.learn(*EPOCH + Duration::from_millis(millis));
+        requests.truncate(2);
+        let picked = picker.pick(&PickHint::default(), |_| false, |bound| 998 % bound);
+        let case = format!("{outcome:?} {load_at_review} {millis} {errors}");
+        assert_eq!(picked, PickResult::Backend(relieves.into()), "{case}");
     }
 }
 

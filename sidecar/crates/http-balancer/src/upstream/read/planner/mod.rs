@@ -1,5 +1,5 @@
-//! Decides where each byte of a read comes from. It is told what is cached, what the client has read and what the
-//! origin has answered, and says what to send, request, read ahead or close. Performs no I/O.
+//! Decides where each byte of a read comes from. It takes [events](Event) and a view of the cache, and says what to
+//! send, request, read ahead or close. Performs no I/O.
 //!
 //! - A read starts with [accepted responses](ReadPlanner::gaps) for all its missing bytes.
 //! - A response [is closed](ReadPlanner::redundant_response) once its rest is stored or on accepted responses.
@@ -9,12 +9,14 @@
 //!
 //! All offsets are within the object.
 
+mod event;
 mod pace;
 #[cfg(test)]
 mod simulation;
 
 use std::{ops::Range, time::Instant};
 
+pub(crate) use self::event::Event;
 use self::pace::PaceMeter;
 
 /// A shorter span is downloaded again if using it would cost another request or a connection.
@@ -34,8 +36,6 @@ const MAX_WINDOW_BYTES: u64 = 128 << 20;
 const MIN_READ_AHEAD_BYTES: u64 = 16 << 20;
 const BLOCKS_PER_OBJECT: u64 = 16;
 const MAX_BLOCK_BYTES: u64 = 16 << 20;
-/// Other readers' downloads are no longer followed after this many have ended early.
-const MAX_FAILED_FOLLOWS: u32 = 3;
 
 /// The cached bytes of one object version.
 pub(crate) trait Spans {
@@ -68,7 +68,7 @@ pub(crate) enum Step {
     },
     /// No source has the next byte, so the read depends on a request for this range.
     Request(Range<u64>),
-    /// The client has reached the [boundary](ReadPlanner::boundary).
+    /// The client has reached the [boundary](Event::Boundary).
     Boundary,
     Done,
 }
@@ -82,19 +82,31 @@ pub(crate) enum Shortcut {
     Block(Range<u64>),
 }
 
-#[derive(Default)]
+/// The part of a read that this sidecar's cache takes part in.
+pub(crate) struct CacheScope {
+    /// The cache is neither read nor filled from this offset on.
+    pub(crate) end: u64,
+    /// The bytes that the client has received from other sidecars.
+    pub(crate) earlier_bytes: u64,
+    /// The size of the object, if it can be stored in blocks.
+    pub(crate) block_object_size: Option<u64>,
+}
+
+#[derive(Default, getset::CopyGetters)]
 pub(crate) struct ReadPlanner {
     end: u64,
     /// The offset of the next byte for the client.
+    #[getset(get_copy = "pub(crate)")]
     position: u64,
     /// Where the client's read began, which may be in a stripe of another sidecar.
-    pub(crate) read_start: u64,
+    read_start: u64,
     /// The bytes that were sent to the client but are still in buffers.
-    pub(crate) unread_bytes: u64,
+    unread_bytes: u64,
     /// No step crosses this offset.
-    pub(crate) boundary: u64,
+    #[getset(get_copy = "pub(crate)")]
+    boundary: u64,
     /// The cache is neither read nor filled from this offset on.
-    pub(crate) local_end: u64,
+    local_end: u64,
     /// The cache has failed to deliver the bytes before this offset.
     unreadable_end: u64,
     failed_follows: u32,
@@ -106,6 +118,8 @@ pub(crate) struct ReadPlanner {
     shortcuts: Shortcuts,
     block_bytes: Option<u64>,
     pace: PaceMeter,
+    /// Whether the client is expected to read to the end, so that no window limits the downloads.
+    is_split: bool,
 }
 
 struct Response {
@@ -137,27 +151,26 @@ enum Shortcuts {
 
 impl ReadPlanner {
     /// Plans the bytes in `range`. Without `can_choose_range`, a request repeats the client's whole response.
-    pub(crate) fn new(range: Range<u64>, can_choose_range: bool) -> Self {
+    pub(crate) fn new(range: Range<u64>, can_choose_range: bool, cache: Option<CacheScope>) -> Self {
+        let cache =
+            cache.unwrap_or(CacheScope { end: range.start, earlier_bytes: 0, block_object_size: None });
+        let object_size = cache.block_object_size.filter(|_| cache.end - range.start >= MIN_READ_AHEAD_BYTES);
         Self {
             end: range.end,
             position: range.start,
-            read_start: range.start,
+            read_start: range.start.saturating_sub(cache.earlier_bytes),
             boundary: range.end,
-            local_end: range.start,
+            local_end: cache.end,
             shortcuts: if can_choose_range { Shortcuts::Allowed } else { Shortcuts::Impossible },
+            block_bytes: object_size
+                .map(|size| (size / BLOCKS_PER_OBJECT).next_power_of_two().min(MAX_BLOCK_BYTES)),
             ..Self::default()
         }
     }
 
-    /// Allows blocks, if the read is long enough for them.
-    pub(crate) fn allow_blocks(&mut self, object_size: u64) {
-        let is_long = self.local_end - self.position >= MIN_READ_AHEAD_BYTES;
-        let block_bytes = (object_size / BLOCKS_PER_OBJECT).next_power_of_two().min(MAX_BLOCK_BYTES);
-        self.block_bytes = is_long.then_some(block_bytes);
-    }
-
-    pub(crate) fn position(&self) -> u64 {
-        self.position
+    /// Returns the start of `range`, as far as it may be stored.
+    pub(crate) fn storable_part(&self, range: &Range<u64>) -> Range<u64> {
+        range.start..range.end.min(self.local_end)
     }
 
     /// Returns the ranges to request before the response begins. There are none if the cache has all bytes, or if it
@@ -232,15 +245,6 @@ impl ReadPlanner {
         self.accepted().find(is_redundant).map(|response| response.id)
     }
 
-    /// Returns the responses that began before the client's position.
-    pub(crate) fn earlier_responses(&self) -> Vec<ResponseId> {
-        self.responses
-            .iter()
-            .filter(|response| response.start < self.position)
-            .map(|response| response.id)
-            .collect()
-    }
-
     pub(crate) fn next_shortcut(&self, spans: &dyn Spans, now: Instant) -> Option<Shortcut> {
         let is_allowed = match self.shortcuts {
             Shortcuts::Allowed => true,
@@ -305,6 +309,9 @@ impl ReadPlanner {
     }
 
     fn window_end(&self) -> u64 {
+        if self.is_split {
+            return self.end;
+        }
         let read_bytes = (self.position - self.read_start).saturating_sub(self.unread_bytes);
         self.read_start + read_bytes + (read_bytes * WINDOW_FACTOR).min(MAX_WINDOW_BYTES)
     }
@@ -330,7 +337,8 @@ impl ReadPlanner {
         self.accepted().any(|response| response.rest.end == self.end)
     }
 
-    pub(crate) fn record_request(&mut self, range: Range<u64>) -> ResponseId {
+    /// Adds a request, whose answer an [`Event`] must report.
+    pub(crate) fn add_request(&mut self, range: Range<u64>) -> ResponseId {
         let id = ResponseId(self.next_id);
         self.next_id += 1;
         let state = ResponseState::Requested;
@@ -344,75 +352,8 @@ impl ReadPlanner {
         id
     }
 
-    pub(crate) fn record_acceptance(&mut self, id: ResponseId, is_reusable: bool) {
-        if let Some(response) = self.response_mut(id) {
-            response.state = ResponseState::Accepted { is_reusable };
-        }
-    }
-
-    /// Records that a response has ended, failed or been closed, or that a request was refused.
-    pub(crate) fn remove_response(&mut self, id: ResponseId) {
-        self.responses.retain(|response| response.id != id);
-    }
-
-    /// Allows no shortcut before `time`, or none at all.
-    pub(crate) fn pause_shortcuts(&mut self, time: Option<Instant>) {
-        if !matches!(self.shortcuts, Shortcuts::Impossible) {
-            self.shortcuts = time.map_or(Shortcuts::Impossible, Shortcuts::PausedUntil);
-        }
-    }
-
-    /// Records that the client was given the bytes before `position`, from this response or else from the cache.
-    pub(crate) fn record_sent(&mut self, source: Option<ResponseId>, position: u64) {
-        self.position = position;
-        self.downloaded.retain(|own| own.end > position);
-        if let Some(response) = source.and_then(|id| self.response_mut(id)) {
-            response.rest.start = position;
-        }
-    }
-
-    /// Records that the bytes of a response were stored up to `offset`.
-    pub(crate) fn record_stored(&mut self, id: ResponseId, offset: u64) {
-        let Some(response) = self.response_mut(id) else { return };
-        let start = std::mem::replace(&mut response.rest.start, offset);
-        match self.downloaded.iter_mut().find(|own| own.end == start) {
-            Some(own) => own.end = offset,
-            None => self.downloaded.push(start..offset),
-        }
-    }
-
-    /// Records that the cache has failed at the client's position, in a span that ends at `end`. It `was_followed`
-    /// if it relied on another reader's download.
-    pub(crate) fn record_cache_failure(&mut self, end: u64, was_followed: bool) {
-        if was_followed && self.failed_follows < MAX_FAILED_FOLLOWS {
-            self.failed_follows += 1;
-        } else {
-            self.unreadable_end = end;
-        }
-    }
-
-    pub(crate) fn forget_cache_failures(&mut self) {
-        self.unreadable_end = 0;
-        self.failed_follows = 0;
-    }
-
-    /// Records a pause while the client is sent a backend's response.
-    pub(crate) fn record_pause(&mut self, now: Instant, is_waiting_for_origin: bool) {
-        if self.block_bytes.is_some() && !self.pace.is_origin_slow {
-            self.pace.record_pause(now, self.local_end.saturating_sub(self.position), is_waiting_for_origin);
-        }
-    }
-
-    pub(crate) fn end_pause(&mut self, now: Instant) {
-        self.pace.end_pause(now);
-    }
-
     fn accepted(&self) -> impl Iterator<Item = &Response> {
         self.responses.iter().filter(|response| response.state != ResponseState::Requested)
-    }
-
-    fn response_mut(&mut self, id: ResponseId) -> Option<&mut Response> {
-        self.responses.iter_mut().find(|response| response.id == id)
     }
 
     /// Returns the first offset after `offset` at which an accepted response stands.

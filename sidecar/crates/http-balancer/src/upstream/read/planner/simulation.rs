@@ -23,6 +23,7 @@ struct Case {
     wanted_bytes: u64,
     /// The origin refuses new requests in these ticks.
     refusal: Range<u64>,
+    pieces: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -89,6 +90,7 @@ impl Case {
             latency_ticks: 3,
             wanted_bytes: size,
             refusal: 0..0,
+            pieces: None,
         }
     }
 
@@ -111,6 +113,9 @@ impl Case {
             latency_ticks: rng.u64(..10),
             wanted_bytes: if rng.u8(..4) == 0 { rng.u64(1..=size) } else { size },
             refusal: refusal_start..[refusal_start, refusal_start + 20, u64::MAX][rng.usize(..3)],
+            pieces: (rng.u8(..4) == 0)
+                .then(|| rng.u64(2..=8))
+                .filter(|pieces| range.end - range.start > pieces * MIB),
             range,
         }
     }
@@ -130,9 +135,9 @@ impl Simulation {
     fn start(case: Case) -> Self {
         let mut disk = Disk(Vec::new());
         case.cached.iter().for_each(|span| disk.insert(span.clone()));
-        let mut planner = ReadPlanner::new(case.range.clone(), case.can_choose_range);
-        planner.local_end = case.range.end;
-        planner.allow_blocks(case.size);
+        let scope = CacheScope { end: case.range.end, earlier_bytes: 0, block_object_size: Some(case.size) };
+        let mut planner = ReadPlanner::new(case.range.clone(), case.can_choose_range, Some(scope));
+        case.pieces.into_iter().for_each(|pieces| planner.apply(Event::Split(pieces)));
         let mut requests = if case.can_choose_range { planner.gaps(&disk) } else { Vec::new() };
         if requests.is_empty()
             && disk.find_span(case.range.clone(), SpanKind::Stored) != Some(case.range.clone())
@@ -150,7 +155,7 @@ impl Simulation {
         requests.into_iter().for_each(|range| simulation.request(range));
         for connection in &mut simulation.connections {
             connection.answer_tick = None;
-            simulation.planner.record_acceptance(connection.id, true);
+            simulation.planner.apply(Event::Accepted { id: connection.id, is_reusable: true });
         }
         simulation
     }
@@ -167,7 +172,7 @@ impl Simulation {
         );
         self.outcome.requests += 1;
         self.connections.push(Connection {
-            id: self.planner.record_request(range.clone()),
+            id: self.planner.add_request(range.clone()),
             rest: range,
             answer_tick: Some(self.outcome.ticks + self.case.latency_ticks),
             budget: 0,
@@ -177,7 +182,7 @@ impl Simulation {
 
     fn tick(&mut self, end: u64) {
         self.outcome.ticks += 1;
-        self.planner.end_pause(self.now());
+        self.planner.apply(Event::Resumed(self.now()));
         self.answer_requests();
         self.connections.iter_mut().for_each(|connection| connection.budget = self.case.origin_rate);
         let current = self.send_to_client(end.min(self.planner.position() + self.case.client_rate));
@@ -185,7 +190,7 @@ impl Simulation {
             let Connection { id, answer_tick, .. } = self.connections[index];
             if answer_tick.is_none() && Some(id) != current {
                 let offset = self.read(index, self.planner.read_limit(id));
-                self.planner.record_stored(id, offset);
+                self.planner.apply(Event::Stored { id, offset });
             }
         }
         self.close_responses();
@@ -209,11 +214,11 @@ impl Simulation {
             }
             let is_accepted = !self.case.refusal.contains(&tick);
             if is_accepted {
-                self.planner.record_acceptance(connection.id, true);
+                self.planner.apply(Event::Accepted { id: connection.id, is_reusable: true });
                 connection.client_position_at_last_read = self.planner.position();
             } else {
-                self.planner.remove_response(connection.id);
-                self.planner.pause_shortcuts(retry_at);
+                self.planner.apply(Event::Closed(connection.id));
+                self.planner.apply(Event::ShortcutsPaused(retry_at));
             }
             is_accepted
         });
@@ -233,9 +238,10 @@ impl Simulation {
                         self.case
                     );
                     let offset = self.read(index, end.min(limit));
-                    self.planner.record_sent(Some(id), offset);
+                    self.planner.apply(Event::Sent { source: Some(id), position: offset });
                     if offset < end {
-                        self.planner.record_pause(self.now(), offset < limit);
+                        self.planner
+                            .apply(Event::Paused { at: self.now(), is_waiting_for_origin: offset < limit });
                         return Some(id);
                     }
                 }
@@ -243,7 +249,7 @@ impl Simulation {
                 Step::Cached { span, .. } => {
                     assert_eq!(span.start, position);
                     assert_eq!(self.disk.find_span(span.clone(), SpanKind::Stored), Some(span.clone()));
-                    self.planner.record_sent(None, span.end.min(limit));
+                    self.planner.apply(Event::Sent { source: None, position: span.end.min(limit) });
                 }
                 Step::Done => return None,
                 step => panic!("the read depends on {step:?}: {:?}", self.case),
@@ -271,10 +277,10 @@ impl Simulation {
 
     fn close_responses(&mut self) {
         for finished in self.connections.iter().filter(|connection| connection.rest.is_empty()) {
-            self.planner.remove_response(finished.id);
+            self.planner.apply(Event::Closed(finished.id));
         }
         while let Some(id) = self.planner.redundant_response(&self.disk) {
-            self.planner.remove_response(id);
+            self.planner.apply(Event::Closed(id));
         }
         self.connections.retain(|connection| self.planner.has_response(connection.id));
     }
@@ -323,6 +329,16 @@ fn client_that_hangs_up_costs_at_most_four_times_its_bytes() {
 }
 
 #[test]
+fn split_range_is_downloaded_in_parallel_from_its_start() {
+    for (size, pieces) in [(4 * MIB, 2), (12 * MIB, 6), (50 * MIB, 8)] {
+        let case = Case { pieces: Some(pieces), ..Case::cold(size) };
+        let outcome = case.run();
+        assert_eq!(outcome.requests, pieces, "{size}");
+        assert!(outcome.ticks <= size / case.origin_rate / pieces + 10, "{size}: {outcome:?}");
+    }
+}
+
+#[test]
 fn client_slower_than_one_connection_gets_one_request() {
     let cold = Case::cold(256 * MIB);
     assert_eq!(Case { client_rate: cold.origin_rate / 2, ..cold }.run().requests, 1);
@@ -340,8 +356,8 @@ fn blocks_resume_after_throttling() {
 fn many_gaps_share_last_request() {
     for (unit, count, last_start) in [(MIB, MAX_RESPONSES, 15), (4 * MIB, 4, 7), (10 * MIB, 2, 3)] {
         let disk = Disk((0..32).map(|number| 2 * number * unit..(2 * number + 1) * unit).collect());
-        let mut planner = ReadPlanner::new(0..64 * unit, true);
-        planner.local_end = 64 * unit;
+        let scope = CacheScope { end: 64 * unit, earlier_bytes: 0, block_object_size: None };
+        let planner = ReadPlanner::new(0..64 * unit, true, Some(scope));
         let gaps = planner.gaps(&disk);
         assert_eq!(
             (gaps.len(), &gaps[0], gaps.last()),

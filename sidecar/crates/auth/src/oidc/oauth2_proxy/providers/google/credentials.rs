@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 
 use crate::oidc::{
     api::{ApiClient, encode_component, parse_json},
-    error_response::{IssuerError, issuer_failure},
+    error_response::{Result, issuer_failure},
     oauth2_proxy::providers::json::text,
     signing::{parse_rsa_key, sign_assertion, with_validity_period},
 };
@@ -102,7 +102,7 @@ impl Credentials {
         Ok(Self::File { file, principal })
     }
 
-    pub(super) async fn signer(&self, api: &ApiClient) -> Result<Signer<'_>, IssuerError> {
+    pub(super) async fn signer(&self, api: &ApiClient) -> Result<Signer<'_>> {
         let (token, principal) = match self {
             Self::Key(key) => return Ok(Signer::Key(key)),
             Self::File { file, principal } => (file.request_token(api).await?, principal.clone()),
@@ -132,7 +132,7 @@ impl CredentialsFile {
     }
 
     /// Returns an access token for the IAM API.
-    async fn request_token(&self, api: &ApiClient) -> Result<String, IssuerError> {
+    async fn request_token(&self, api: &ApiClient) -> Result<String> {
         let (url, response) = match self {
             Self::ServiceAccount(key) => {
                 let assertion = key.sign(json!({"scope": IAM_SCOPE}))?;
@@ -162,7 +162,7 @@ impl ServiceAccountKey {
         self.token_uri.as_deref().unwrap_or(TOKEN_URL)
     }
 
-    fn sign(&self, mut claims: Value) -> Result<String, IssuerError> {
+    fn sign(&self, mut claims: Value) -> Result<String> {
         claims["iss"] = self.client_email.as_str().into();
         claims["aud"] = self.token_url().into();
         sign_assertion(&self.private_key, claims)
@@ -171,7 +171,7 @@ impl ServiceAccountKey {
 
 impl ExternalAccount {
     /// Exchanges the workload's token for an access token (RFC 8693).
-    async fn request_token(&self, api: &ApiClient) -> Result<String, IssuerError> {
+    async fn request_token(&self, api: &ApiClient) -> Result<String> {
         let subject_token = self.credential_source.read().await?;
         let form = [
             ("grant_type", "urn:ietf:params:oauth:grant-type:token-exchange"),
@@ -191,7 +191,7 @@ impl ExternalAccount {
 
 impl SubjectTokenSource {
     /// Reads the token. It is not cached, because the kubelet rotates it.
-    async fn read(&self) -> Result<String, IssuerError> {
+    async fn read(&self) -> Result<String> {
         let path = self.file.clone();
         let bytes = spawn_blocking(move || watched_file::read(&path, MAX_SUBJECT_TOKEN_BYTES))
             .await
@@ -213,7 +213,7 @@ impl Signer<'_> {
     }
 
     /// Returns an assertion with `claims` for [`Self::token_url`].
-    pub(super) async fn sign(&self, mut claims: Value) -> Result<String, IssuerError> {
+    pub(super) async fn sign(&self, mut claims: Value) -> Result<String> {
         let (api, principal) = match self {
             Self::Key(key) => return key.sign(claims),
             Self::Iam { api, principal } => (api, principal),
@@ -236,12 +236,12 @@ pub(super) async fn exchange_assertion(
     api: &ApiClient,
     url: &str,
     assertion: &str,
-) -> Result<Response<Bytes>, IssuerError> {
+) -> Result<Response<Bytes>> {
     let form = [("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer"), ("assertion", assertion)];
     api.post_form(url, &form).await
 }
 
-async fn read_metadata(api: &ApiClient, url: &str) -> Result<String, IssuerError> {
+async fn read_metadata(api: &ApiClient, url: &str) -> Result<String> {
     // A forward proxy would reach the metadata server of its own machine.
     let api = api.clone().without_proxy().with_header("metadata-flavor", "Google");
     let cause = match api.get(url).await {
@@ -256,7 +256,7 @@ async fn read_metadata(api: &ApiClient, url: &str) -> Result<String, IssuerError
     )))
 }
 
-fn required_field(object: &Value, field: &str) -> Result<String, IssuerError> {
+fn required_field(object: &Value, field: &str) -> Result<String> {
     let value = text(&object[field]).map(str::to_owned);
     value.ok_or_else(|| issuer_failure(format!("failed to get Google credentials: {field} is missing")))
 }

@@ -12,7 +12,7 @@ use self::credentials::{Credentials, exchange_assertion};
 use super::json::{MAX_PAGES, items, text, too_many_pages};
 use crate::oidc::{
     api::{ApiClient, encode_component, parse_json},
-    error_response::{IssuerError, issuer_failure},
+    error_response::{Result, issuer_failure},
     identity::IssuedIdentity,
 };
 
@@ -41,7 +41,7 @@ impl Directory {
         api: &ApiClient,
         settings: &LoginProvider,
         user: &mut IssuedIdentity,
-    ) -> Result<(), IssuerError> {
+    ) -> Result<()> {
         let Some(email) = user.email().filter(|_| user.denial.is_none()) else { return Ok(()) };
         let email = encode_component(&email);
         let api = &api.with_authorization("Bearer", &self.request_token(api, settings).await?);
@@ -69,7 +69,7 @@ impl Directory {
         Ok(())
     }
 
-    async fn request_token(&self, api: &ApiClient, settings: &LoginProvider) -> Result<String, IssuerError> {
+    async fn request_token(&self, api: &ApiClient, settings: &LoginProvider) -> Result<String> {
         let signer = self.credentials.signer(api).await?;
         for scope in GROUP_SCOPES {
             let mut scopes = vec![format!("https://www.googleapis.com/auth/admin.directory.{scope}")];
@@ -88,7 +88,7 @@ impl Directory {
 }
 
 /// Returns `true` for a direct or indirect member. `email` is percent-encoded.
-async fn is_member(api: &ApiClient, group: &str, email: &str) -> Result<bool, IssuerError> {
+async fn is_member(api: &ApiClient, group: &str, email: &str) -> Result<bool> {
     let group_url = format!("{DIRECTORY_URL}/groups/{}", encode_component(group));
     let url = format!("{group_url}/hasMember/{email}");
     let response = api.get(&url).await?;
@@ -104,7 +104,7 @@ async fn is_member(api: &ApiClient, group: &str, email: &str) -> Result<bool, Is
     }
 }
 
-async fn list_groups(api: &ApiClient, email: &str) -> Result<Vec<String>, IssuerError> {
+async fn list_groups(api: &ApiClient, email: &str) -> Result<Vec<String>> {
     let mut groups = Vec::new();
     let mut page_parameter = String::new();
     for _ in 0..MAX_PAGES {
