@@ -138,10 +138,12 @@ async fn stalled_body_of_prefetch_does_not_hold_up_its_read() {
 /// Lists a folder of `count` files of 32 KiB, and returns their paths.
 async fn list_folder(cached: &CacheFixture, folder: usize, count: usize) -> Vec<String> {
     let paths: Vec<_> = (0..count).map(|number| format!("/b/{folder}/{number:03}.jpg")).collect();
+    // The origin runs on this thread, and would not answer while hundreds of objects are generated.
+    let object = OriginObject::new(random_bytes(32 << 10), "image/jpeg", OLD_MTIME);
     let mut listing = String::new();
     for path in &paths {
         listing += &format!("<Contents><Key>{}</Key><Size>32768</Size></Contents>", &path[3..]);
-        cached.put(path, random_bytes(32 << 10));
+        cached.origin.state().objects.insert(path.clone(), object.clone());
     }
     cached.put("/b", format!("<ListBucketResult>{listing}</ListBucketResult>"));
     let target = format!("/b?list-type=2&prefix={folder}%2F");
