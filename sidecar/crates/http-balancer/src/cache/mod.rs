@@ -169,7 +169,7 @@ impl HttpCacheLayer {
             pace: Arc::default(),
             object_sizes: Map::new(MAX_OBJECT_SIZES),
             added_requests: Arc::new(Semaphore::new(MAX_ADDED_REQUESTS)),
-            prefetcher: Prefetcher::new(),
+            prefetcher: Prefetcher::default(),
             uploads: Uploads::new(),
             authorized_reads: AuthorizedReads::new(),
             reserved_stripes: ReservedStripes::default(),

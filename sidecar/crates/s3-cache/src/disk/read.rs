@@ -34,14 +34,15 @@ const RECHECK_INTERVAL_MS: u64 = 1_000;
 const LAST_RESORT_IO_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A read in progress.
-#[derive(getset::CopyGetters)]
+#[derive(getset::CopyGetters, getset::WithSetters)]
 pub struct DiskRead {
     store: Arc<DiskStore>,
     object: Arc<DiskObject>,
     remaining: Range<u64>,
     can_resume: bool,
     io_timeout: Duration,
-    /// Shortens the wait for a fill's next bytes.
+    /// The read fails once a fill that it follows has stalled for this long.
+    #[getset(set_with = "pub")]
     stall_timeout: Duration,
     _pins: Vec<SegmentPin>,
     /// The extent that is being read, and when it was last checked.
@@ -117,12 +118,6 @@ impl DiskRead {
     /// Marks a read of bytes that were downloaded for it, so that they do not count as used.
     pub fn without_counting_hits(mut self) -> Self {
         self.is_own_download = true;
-        self
-    }
-
-    /// Fails once a fill that the read follows has stalled for this long.
-    pub fn with_stall_timeout(mut self, limit: Duration) -> Self {
-        self.stall_timeout = limit;
         self
     }
 

@@ -22,6 +22,8 @@ use crate::{
 const MAX_OBJECTS: usize = 2048;
 const MAX_PREFETCHES_PER_OBJECT: usize = 256;
 
+#[derive(educe::Educe)]
+#[educe(Default(expression = Self(Map::new(MAX_OBJECTS))))]
 pub(in crate::cache) struct Ledger(Map<CacheKey, Arc<Mutex<Vec<Arc<Prefetch>>>>>);
 
 pub(in crate::cache) struct Prefetch {
@@ -49,10 +51,6 @@ pub(in crate::cache) enum Claim {
 }
 
 impl Ledger {
-    pub(super) fn new() -> Self {
-        Self(Map::new(MAX_OBJECTS))
-    }
-
     pub(in crate::cache) fn add(&self, key: CacheKey, prediction: &Prediction) -> Arc<Prefetch> {
         let prefetch = Arc::new(Prefetch {
             started_at: Instant::now(),

@@ -28,13 +28,17 @@ use super::{
 
 const MAX_TEMPLATES: usize = 64;
 
+#[derive(educe::Educe)]
+#[educe(Default)]
 pub(super) struct Prefetcher {
     pub(super) predictor: Mutex<Predictor>,
     pub(super) ledger: Ledger,
     /// The last GET and the last HEAD of each principal. A prefetch has the same headers, so that its grant applies to
     /// that client's next read. The key's flag is set for a HEAD.
+    #[educe(Default = Map::new(MAX_TEMPLATES))]
     templates: Map<(Option<Principal>, bool), Arc<RequestHead>>,
     /// A footer takes ten times its size while it is decoded, so they take turns.
+    #[educe(Default = Semaphore::new(1))]
     footer_turn: Semaphore,
 }
 
@@ -43,15 +47,6 @@ pub(super) fn object_name(host: &[u8], path: &[u8]) -> Name {
 }
 
 impl Prefetcher {
-    pub(super) fn new() -> Self {
-        Self {
-            predictor: Mutex::default(),
-            ledger: Ledger::new(),
-            templates: Map::new(MAX_TEMPLATES),
-            footer_turn: Semaphore::new(1),
-        }
-    }
-
     pub(super) fn record_template(&self, principal: Option<Principal>, request: &RequestHead) {
         if let Some(template) =
             copy_for_signing(request, request.method(), request.host(), request.path(), None)

@@ -190,6 +190,13 @@ async fn prefetches_go_on_in_full_cache() {
         }
     }
     assert!(prefetched() - until_full >= 20.0 * 32768.0, "{until_full} {}", prefetched());
+
+    let in_first_pass = prefetched();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for path in &paths[250..400] {
+        assert_eq!(cached.request("alice", path, "").await.status(), 200);
+    }
+    assert!(prefetched() - in_first_pass >= 15.0 * 32768.0, "{in_first_pass} {}", prefetched());
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ use std::{
 
 pub(super) use self::dataset::total_length;
 use self::{
-    dataset::{Dataset, DatasetId, File, dataset_id},
+    dataset::{Dataset, DatasetId, File, Reads, dataset_id},
     plan::Plan,
 };
 use super::footer::Footer;
@@ -41,6 +41,8 @@ const MAX_SEARCHED_NAMES: usize = 8 * MAX_WINDOW;
 const MAX_MEMORY_BYTES: usize = 8 << 20;
 /// An idle dataset or file is forgotten after this time, so that a later pass is predicted again.
 const LIFETIME: Duration = Duration::from_secs(300);
+/// A file that is read again within this time belongs to the same pass.
+const MIN_PASS_TIME: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 
@@ -179,7 +181,10 @@ impl Predictor {
         limits: Limits,
         now: Instant,
     ) -> Option<Vec<Prediction>> {
-        size.into_iter().for_each(|size| self.add_file(name, dataset_id(name, name), size, now));
+        match size {
+            Some(size) => self.add_file(name, dataset_id(name, name), size, now),
+            None => self.forget_earlier_pass(name, now),
+        }
         let (file, dataset) = self.entry(name, now)?;
         let range = file.record_read(requested, dataset, now)?;
         file.reads.as_mut()?.is_answered = size.is_some();
@@ -201,6 +206,17 @@ impl Predictor {
             self.plan_next_files(name, plan.dataset.tail_bytes, File::is_opened, Plan::add_tail, &mut plan);
         }
         Some(plan.predictions)
+    }
+
+    /// Lets a dataset be predicted again if the cache has lost a file of its last pass.
+    fn forget_earlier_pass(&mut self, missed: &Name, now: Instant) {
+        let is_old = |reads: &Reads| reads.used_at.is_some_and(|time| now >= time + MIN_PASS_TIME);
+        let is_earlier = |file: &File| file.is_read_whole() && file.reads.as_deref().is_some_and(is_old);
+        let Some(&File { dataset, .. }) = self.files.get(missed).filter(|file| is_earlier(file)) else {
+            return;
+        };
+        let files = self.files.values_mut().filter(|file| file.dataset == dataset && is_earlier(file));
+        files.for_each(|file| file.reads = None);
     }
 
     fn on_footer(

@@ -255,6 +255,23 @@ fn later_pass_is_predicted_again() {
 }
 
 #[test]
+fn pass_is_predicted_again_once_the_cache_has_lost_a_file() {
+    for (pause, late_reads) in [(MIN_PASS_TIME, 3), (Duration::ZERO, 70)] {
+        let mut client = Client::listed(images(100));
+        client.read_files(0..100);
+        client.now += pause;
+        client.fetched.retain(|file, _| *file < name(30));
+        client.late_reads = 0;
+        client.read_files(0..100);
+        assert!(
+            (late_reads - 2..=late_reads).contains(&client.late_reads),
+            "{pause:?}: {}",
+            client.late_reads
+        );
+    }
+}
+
+#[test]
 fn scan_in_order_waits_only_at_its_start() {
     for_each_table(|table, rng| {
         let mut client = Client::listed(table);
