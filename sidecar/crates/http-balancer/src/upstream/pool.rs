@@ -92,6 +92,9 @@ pub(crate) struct ConnectionPool {
     has_only_tunnels: Cell<bool>,
     /// Whether a connection to a backend of the mesh may still be open in plaintext.
     has_plaintext: Cell<bool>,
+    /// Whether the backend closed its connection without notice after it last rejected an upload. Such connections are
+    /// not pooled then, because another client's request could be on its way before the close arrives.
+    pub(super) closes_after_rejection: Rc<Cell<bool>>,
     hang_probe: OnceCell<HangProbe>,
     context: Rc<PoolContext>,
     /// Set once the backend has been removed. No more connections are pooled after that.
@@ -126,6 +129,8 @@ pub(crate) struct UpstreamConnection {
     /// Whether the backend is about to close the connection. Closing it first would hold a local port in
     /// TIME_WAIT for each request.
     pub(super) expects_close: bool,
+    /// Whether the last response was an error for a request with a body, which the backend may not have read.
+    pub(super) has_rejected_upload: bool,
     /// Set for an HTTP/1.1 connection in a mesh tunnel.
     lease: Option<TunnelLease>,
     /// Counts this connection toward the backend's open connections. `None` for an HTTP/2 stream, because its
@@ -147,6 +152,7 @@ impl ConnectionPool {
             declined_http2_at: Cell::new(None),
             has_only_tunnels: Cell::new(false),
             has_plaintext: Cell::new(false),
+            closes_after_rejection: Rc::default(),
             hang_probe: OnceCell::new(),
             context: Rc::clone(context),
             closed: Cell::new(false),
@@ -292,6 +298,10 @@ impl ConnectionPool {
             if last.is_reusable(now, keep_alive) {
                 return Some(last.connection);
             }
+            let is_early =
+                now.saturating_duration_since(last.since) < keep_alive.min(MIN_SERVER_IDLE_TIMEOUT);
+            self.closes_after_rejection
+                .update(|closes| closes || is_early && last.connection.has_rejected_upload);
         }
         None
     }
@@ -306,7 +316,7 @@ impl ConnectionPool {
         timeouts: Timeouts,
     ) -> Result<Box<UpstreamConnection>, PoolError> {
         let open_shared =
-            || Rc::clone(self).open_shared_connection(protocol, timeouts).map_err(|error| error.to_shared());
+            || Rc::clone(self).open_shared_connection(protocol, timeouts).map_err(|error| error.clone());
         if exclusive
             && protocol != RequiredProtocol::Http1
             && let NewConnection::Http2(link) = &*open_shared().await?
@@ -471,7 +481,9 @@ impl ConnectionPool {
     /// Returns a connection to the pool. A connection with extra data after the response is not safe to reuse
     /// and is dropped.
     pub(crate) fn checkin(&self, mut connection: Box<UpstreamConnection>, now: Instant) {
-        if connection.stream.as_upstream_stream().is_some_and(|stream| !stream.is_recv_closed()) {
+        let will_close = connection.has_rejected_upload && self.closes_after_rejection.get();
+        if will_close || connection.stream.as_upstream_stream().is_some_and(|stream| !stream.is_recv_closed())
+        {
             return self.spawn_end_stream_wait(connection);
         }
         let mut idle = self.idle.borrow_mut();
@@ -492,9 +504,12 @@ impl ConnectionPool {
     pub(super) fn spawn_end_stream_wait(&self, mut connection: Box<UpstreamConnection>) {
         let mut closing_streams = self.end_stream_wait_tasks.borrow_mut();
         while closing_streams.try_join_next().is_some() {}
+        let closes_after_rejection = Rc::clone(&self.closes_after_rejection);
         closing_streams.spawn_local(async move {
-            // The response is already complete, so the result does not matter.
-            let _ = timeout(END_STREAM_TIMEOUT, poll_fn(|context| connection.stream.poll_eof(context))).await;
+            let end =
+                timeout(END_STREAM_TIMEOUT, poll_fn(|context| connection.stream.poll_eof(context))).await;
+            closes_after_rejection
+                .update(|closes| closes && (end.is_ok() || !connection.has_rejected_upload));
         });
     }
 
@@ -588,7 +603,15 @@ impl UpstreamConnection {
     }
 
     fn from_stream(stream: BufferedStream) -> Self {
-        Self { stream, reused: false, is_pinned: false, expects_close: false, lease: None, open_guard: None }
+        Self {
+            stream,
+            reused: false,
+            is_pinned: false,
+            expects_close: false,
+            has_rejected_upload: false,
+            lease: None,
+            open_guard: None,
+        }
     }
 
     /// Wraps an HTTP/2 stream. `reused` tells whether its connection has served requests before.

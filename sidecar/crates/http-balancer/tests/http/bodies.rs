@@ -1,10 +1,21 @@
 //! Body tests: bodies of any framing and size arrive intact, and a truncated body never looks complete.
 
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
 use crds::config::BackendProtocol;
 use serde_json::json;
 use sidecar_net::pipe::Pipe;
 use testkit::pattern;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::{sleep, timeout},
+};
 
 use crate::support::{MockBackend, TestSidecar, with_step_timeout};
 
@@ -254,4 +265,61 @@ async fn forwards_interim_responses_before_final() {
         "ok",
         "HTTP/1.0 does not support interim responses"
     );
+}
+
+/// Rejects uploads to `/reject`. While `closes` is set, it then closes without notice as soon as more input arrives, or
+/// after a short time.
+async fn rejecting_backend(closes: Arc<AtomicBool>) -> MockBackend {
+    MockBackend::start(move |mut connection| {
+        let closes = Arc::clone(&closes);
+        async move {
+            while let Some(request) = connection.read_request().await {
+                let is_rejected = request.start_line.contains("/reject");
+                let status = if is_rejected { 413 } else { 200 };
+                connection.send(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n")).await;
+                if is_rejected && closes.load(Ordering::Relaxed) {
+                    let _ = timeout(Duration::from_millis(50), connection.read_request()).await;
+                    return;
+                }
+            }
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn silent_close_after_rejected_upload_spares_next_request() {
+    let closes = Arc::new(AtomicBool::new(true));
+    let backend = rejecting_backend(Arc::clone(&closes)).await;
+    let sidecar = start_with_long_keep_alive(&backend).await;
+    let (mut client, mut failures) = (sidecar.client().await, 0);
+    for _ in 0..20 {
+        assert_eq!(client.post("/reject", "body").await.status(), 413);
+        failures += usize::from(client.post("/", "body").await.status() != 200);
+    }
+    // The first close is unknown in advance. On a busy machine, a later one can seem to stay away.
+    assert!(failures <= 3, "{failures} of 20 uploads failed");
+
+    closes.store(false, Ordering::Relaxed);
+    with_step_timeout("connections are reused again", async {
+        let mut reused = 0;
+        while reused < 5 {
+            let before = backend.connections();
+            client.post("/reject", "body").await;
+            reused = if backend.connections() == before { reused + 1 } else { 0 };
+            sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn rejected_uploads_keep_their_connection() {
+    let backend = rejecting_backend(Arc::default()).await;
+    let sidecar = start_with_long_keep_alive(&backend).await;
+    let mut client = sidecar.client().await;
+    for _ in 0..5 {
+        assert_eq!(client.post("/reject", "body").await.status(), 413);
+    }
+    assert_eq!(backend.connections(), 1);
 }

@@ -721,6 +721,14 @@ impl<'a> Forwarder<'a> {
             connection.expects_close = !self.response.keep_alive && !connection.stream.is_tunnel();
             self.response.keep_alive = false;
         }
+        if connection.has_rejected_upload
+            && matches!(result, Err(AttemptError::NotSent | AttemptError::ConnectionFailed(_)))
+        {
+            pool.closes_after_rejection.set(true);
+        }
+        let is_kept = self.response.keep_alive && connection.open_guard.is_some();
+        connection.has_rejected_upload =
+            is_kept && self.response.status >= 400 && request.framing != Framing::None;
         if self.response.status == 403
             && signature_lines.is_some()
             && let Some(signer) =
