@@ -1,19 +1,22 @@
-//! A client for the key-value store's HTTP API. It opens one connection per request.
+//! A client for the key-value store's HTTP API. Only writes reuse their connections, because the
+//! caller may pause between reads for longer than the store keeps one open.
 
-use std::{io, process::ExitCode, str::FromStr, time::Duration};
+use std::{cell::RefCell, error::Error, io, process::ExitCode, str::FromStr, time::Duration};
 
 use bytes::Bytes;
 use clap::Args;
 use crds::units::HttpUrl;
 use http::{Method, Request, Response, StatusCode, header};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
-use sidecar_net::{AsyncTcpStream, Socket, Stream, http_client};
 use tokio::{
     net::{TcpStream, UnixStream},
     time::timeout,
 };
+use tokio_util::either::Either;
 
 /// Timeout for connecting, and for a response other than a long poll.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -90,11 +93,14 @@ pub(super) struct ListedKey {
     pub(super) value: Option<kv_export::Base64>,
 }
 
-pub(super) struct StoreClient(StoreEndpoint);
+pub(super) struct StoreClient {
+    address: StoreEndpoint,
+    idle: RefCell<Vec<SendRequest<Full<Bytes>>>>,
+}
 
 impl StoreClient {
     pub(super) fn new(address: StoreEndpoint) -> Self {
-        Self(address)
+        Self { address, idle: RefCell::default() }
     }
 
     /// Writes a key. With a `database`, the key is in base64.
@@ -200,10 +206,11 @@ impl StoreClient {
     }
 
     pub(super) fn parse<T: DeserializeOwned>(&self, json: &[u8]) -> Result<T, StoreClientError> {
-        serde_json::from_slice(json).map_err(|error| StoreClientError::InvalidResponse {
-            address: self.0.to_string(),
-            cause: error.to_string(),
-        })
+        serde_json::from_slice(json).map_err(|error| self.invalid_response(error))
+    }
+
+    fn invalid_response(&self, cause: impl ToString) -> StoreClientError {
+        StoreClientError::InvalidResponse { address: self.address.to_string(), cause: cause.to_string() }
     }
 
     async fn send(
@@ -212,24 +219,33 @@ impl StoreClient {
         body: Bytes,
         response_timeout: Duration,
     ) -> Result<Response<Bytes>, StoreClientError> {
-        let address = self.0.to_string();
-        let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
-        let connected = timeout(REQUEST_TIMEOUT, self.0.connect()).await.map_err(timed_out).flatten();
-        let stream =
-            connected.map_err(|source| StoreClientError::Unreachable { address: address.clone(), source })?;
-        let host = if let StoreEndpoint::Tcp(host) = &self.0 { host } else { "localhost" };
-        let invalid_response =
-            |cause: String| StoreClientError::InvalidResponse { address: address.clone(), cause };
+        let idle = self.idle.borrow_mut().pop().filter(|sender| !sender.is_closed());
+        let mut sender = if let Some(sender) = idle { sender } else { self.connect().await? };
+        let host = if let StoreEndpoint::Tcp(host) = &self.address { host } else { "localhost" };
         let exchange = async {
-            let request = request.header(header::HOST, host).header(header::CONNECTION, "close");
-            let request = request.body(Full::new(body))?;
-            let (head, body) = http_client::send(stream, request, MAX_RESPONSE_BYTES).await?.into_parts();
-            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Response::from_parts(head, body.read().await?))
+            let request = request.header(header::HOST, host).body(Full::new(body))?;
+            let is_write = request.method() == Method::PUT;
+            sender.ready().await?;
+            let (head, body) = sender.send_request(request).await?.into_parts();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
+            if is_write && !head.headers.contains_key(header::CONNECTION) {
+                self.idle.borrow_mut().push(sender);
+            }
+            Ok::<_, Box<dyn Error + Send + Sync>>(Response::from_parts(head, body))
         };
-        match timeout(response_timeout, exchange).await {
-            Ok(response) => response.map_err(|error| invalid_response(error.to_string())),
-            Err(_) => Err(invalid_response("timed out".to_owned())),
-        }
+        let response = timeout(response_timeout, exchange).await.unwrap_or_else(|_| Err("timed out".into()));
+        response.map_err(|error| self.invalid_response(error))
+    }
+
+    async fn connect(&self) -> Result<SendRequest<Full<Bytes>>, StoreClientError> {
+        let connected = timeout(REQUEST_TIMEOUT, self.address.connect()).await;
+        let stream = connected
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            .map_err(|source| StoreClientError::Unreachable { address: self.address.to_string(), source })?;
+        let (sender, driver) =
+            handshake(TokioIo::new(stream)).await.map_err(|error| self.invalid_response(error))?;
+        tokio::spawn(driver);
+        Ok(sender)
     }
 }
 
@@ -240,13 +256,14 @@ fn rejection(response: &Response<Bytes>) -> StoreClientError {
 }
 
 impl StoreEndpoint {
-    async fn connect(&self) -> io::Result<Stream> {
-        Ok(Stream::Plain(match self {
+    async fn connect(&self) -> io::Result<Either<TcpStream, UnixStream>> {
+        match self {
             Self::Tcp(address) => {
-                Socket::Tcp(AsyncTcpStream::from_std(TcpStream::connect(address).await?.into_std()?)?)
+                let stream = TcpStream::connect(address).await?;
+                stream.set_nodelay(true).map(|()| Either::Left(stream))
             }
-            Self::Unix(path) => Socket::Unix(UnixStream::connect(path).await?),
-        }))
+            Self::Unix(path) => UnixStream::connect(path).await.map(Either::Right),
+        }
     }
 }
 

@@ -2,8 +2,7 @@
 //! `kubectl exec`, so the user needs exec permission on the pod.
 
 use std::{
-    fs::File,
-    io::{self, BufReader, Write},
+    io::{self, Write},
     path::{Path, PathBuf},
     process::{Command, ExitCode, Stdio},
     thread,
@@ -11,7 +10,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use crds::{names::SIDECAR_CONTAINER, units::Duration};
-use kv_export::{InvalidLine, RedisImportArgs, read_records, redis_url};
+use kv_export::{ReadError, RedisImportArgs, read_records, redis_url};
 use terminal_output::{data_stdout, stderr, stdout};
 
 use super::{
@@ -104,10 +103,10 @@ struct StoreArgs {
 pub enum KvError {
     #[error("failed to run kubectl: add it to your PATH")]
     Kubectl(#[source] io::Error),
-    #[error("cannot open {}", .0.display())]
-    Open(PathBuf, #[source] io::Error),
-    #[error(transparent)]
-    InvalidFile(#[from] InvalidLine),
+    #[error("nothing was imported")]
+    InvalidFile(#[from] ReadError),
+    #[error("the file changed during the import")]
+    ChangedFile(#[source] ReadError),
     #[error("failed to write output")]
     Write(#[from] io::Error),
 }
@@ -182,16 +181,12 @@ impl KvSession {
     }
 
     fn import(&self, path: &Path) -> Result<ExitCode, KvError> {
-        let records = if path.as_os_str() == "-" {
-            read_records(io::stdin().lock())?
-        } else {
-            let file = File::open(path).map_err(|error| KvError::Open(path.to_owned(), error))?;
-            read_records(BufReader::new(file))?
-        };
+        let (count, records) = read_records(path)?;
         let mut batch = Vec::new();
-        for (index, record) in records.iter().enumerate() {
-            record.write_line(&mut batch)?;
-            if batch.len() >= IMPORT_BATCH_BYTES || index + 1 == records.len() {
+        let mut records = records.peekable();
+        while let Some(record) = records.next() {
+            record.map_err(KvError::ChangedFile)?.write_line(&mut batch)?;
+            if batch.len() >= IMPORT_BATCH_BYTES || records.peek().is_none() {
                 let code = self.exec(&["kv", "import"], "-", Input::Bytes(&batch), io::sink())?;
                 if code != ExitCode::SUCCESS {
                     return Ok(code);
@@ -199,7 +194,7 @@ impl KvSession {
                 batch.clear();
             }
         }
-        writeln!(stdout(), "imported {}", crds::pluralize(records.len(), "key", "keys"))?;
+        writeln!(stdout(), "imported {}", crds::pluralize(count, "key", "keys"))?;
         Ok(ExitCode::SUCCESS)
     }
 

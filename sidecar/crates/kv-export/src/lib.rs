@@ -1,9 +1,9 @@
 //! The export format of the key-value store: one JSON object per line, with the value in base64.
 
 use std::{
-    fmt,
-    io::{self, BufRead, Read},
-    path::Path,
+    fs::File,
+    io::{self, BufRead, BufReader, BufWriter, Read, Seek},
+    path::{Path, PathBuf},
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -20,6 +20,8 @@ pub const DATABASE_COUNT: u8 = 16;
 pub const MAX_DATABASE_KEY_BYTES: usize = MAX_KEY_BYTES - 17;
 
 const MAX_LINE_BYTES: u64 = 2 << 20;
+/// More input from a pipe goes to a temporary file. The export of a full default store needs none.
+const MAX_BUFFERED_BYTES: usize = 64 << 20;
 
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
@@ -59,18 +61,22 @@ pub fn redis_url(source: &Path) -> Option<&str> {
         .filter(|text| matches!(text.split_once("://"), Some(("redis" | "rediss" | "valkey" | "valkeys", _))))
 }
 
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{}", BASE64_STANDARD.encode(_0))]
 pub struct Base64(pub Vec<u8>);
 
 #[derive(Debug, thiserror::Error)]
-#[error("line {line}: {cause}; nothing was imported, so correct the file and retry")]
-pub struct InvalidLine {
-    line: usize,
-    cause: LineError,
+pub enum ReadError {
+    #[error("cannot open {}", .0.display())]
+    Open(PathBuf, #[source] io::Error),
+    #[error("cannot copy the input to a temporary file; import from a file, or set TMPDIR")]
+    Copy(#[from] io::Error),
+    #[error("line {0}: {1}; correct the file and retry")]
+    Line(usize, LineError),
 }
 
 #[derive(Debug, thiserror::Error)]
-enum LineError {
+pub enum LineError {
     #[error(transparent)]
     Read(#[from] io::Error),
     /// The parser's own message is omitted, because it can quote a secret value.
@@ -90,21 +96,43 @@ enum LineError {
     Ttl,
 }
 
-/// Reads and checks a whole file, so that a bad one can be rejected before anything is written.
-pub fn read_records(mut input: impl BufRead) -> Result<Vec<Record>, InvalidLine> {
-    let mut records = Vec::new();
-    for line in 1.. {
-        let invalid = |cause| InvalidLine { line, cause };
-        let mut text = Vec::new();
-        match input.by_ref().take(MAX_LINE_BYTES).read_until(b'\n', &mut text) {
-            Err(error) => return Err(invalid(error.into())),
-            Ok(0) => break,
-            Ok(length) if length as u64 == MAX_LINE_BYTES => return Err(invalid(LineError::ValueLength)),
-            Ok(_) if text.trim_ascii().is_empty() => {}
-            Ok(_) => records.push(Record::parse(text.trim_ascii_end()).map_err(invalid)?),
+/// Checks a whole file, or standard input for `-`, so that a bad one can be rejected before anything is written. Then
+/// returns the number of records, and reads them a second time.
+pub fn read_records(
+    path: &Path,
+) -> Result<(usize, impl Iterator<Item = Result<Record, ReadError>>), ReadError> {
+    let open = || File::open(path).map_err(|error| ReadError::Open(path.to_owned(), error));
+    let is_stdin = path == "-";
+    let mut input: Box<dyn Read> = if is_stdin { Box::new(io::stdin()) } else { Box::new(open()?) };
+    let is_pipe = is_stdin || !path.is_file();
+    let mut copy = BufWriter::new(tempfile::spooled_tempfile(MAX_BUFFERED_BYTES));
+    let mut count = 0;
+    for record in parse_lines(input) {
+        let record = record?;
+        if is_pipe {
+            record.write_line(&mut copy)?;
         }
+        count += 1;
     }
-    Ok(records)
+    copy.rewind()?;
+    input = if is_pipe { Box::new(copy.into_parts().0) } else { Box::new(open()?) };
+    Ok((count, parse_lines(input)))
+}
+
+fn parse_lines(input: impl Read) -> impl Iterator<Item = Result<Record, ReadError>> {
+    let mut input = BufReader::new(input);
+    let lines = (1..).map_while(move |line| {
+        let mut text = Vec::new();
+        let record = match input.by_ref().take(MAX_LINE_BYTES).read_until(b'\n', &mut text) {
+            Err(error) => Err(error.into()),
+            Ok(0) => return None,
+            Ok(length) if length as u64 == MAX_LINE_BYTES => Err(LineError::ValueLength),
+            Ok(_) if text.trim_ascii().is_empty() => return Some(None),
+            Ok(_) => Record::parse(text.trim_ascii_end()),
+        };
+        Some(Some(record.map_err(|cause| ReadError::Line(line, cause))))
+    });
+    lines.flatten()
 }
 
 impl Record {
@@ -139,12 +167,6 @@ impl Record {
         } else {
             Ok(record)
         }
-    }
-}
-
-impl fmt::Display for Base64 {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&BASE64_STANDARD.encode(&self.0))
     }
 }
 

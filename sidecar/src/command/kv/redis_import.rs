@@ -16,7 +16,7 @@ use sidecar_auth::connect_to_redis;
 use terminal_output::{stderr, stdout};
 
 /// Each key in flight can hold a value of 1 MiB, which counts against the sidecar's memory limit in a pod.
-const CONCURRENT_KEYS: usize = 16;
+pub(super) const CONCURRENT_KEYS: usize = 16;
 
 /// What the store spends on a key, and on a member of a large collection, besides their bytes.
 const OVERHEAD_BYTES: usize = 141;

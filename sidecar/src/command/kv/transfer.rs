@@ -1,8 +1,8 @@
 //! `sidecar kv export` and `sidecar kv import`: copy a running store's data to and from a file.
 
 use std::{
-    fs::File,
-    io::{self, BufReader, Write},
+    hash::{BuildHasher, RandomState},
+    io::{self, Write},
     path::PathBuf,
     process::{self, ExitCode},
     thread,
@@ -10,9 +10,11 @@ use std::{
 
 use anyhow::{Context, Result};
 use clap::Args;
+use futures::{StreamExt, TryStreamExt, stream};
 use kv_export::{Base64, DATABASE_COUNT, Record, RedisImportArgs, read_records, redis_url};
+use tokio::sync::Mutex;
 
-use super::redis_import;
+use super::redis_import::{self, CONCURRENT_KEYS};
 use crate::command::store_client::{GetResult, ListedKey, StoreAddressArgs, StoreClient};
 
 /// Redis clients can set longer TTLs than this, which an import would reject.
@@ -92,22 +94,19 @@ impl ImportArgs {
         if let Some(url) = redis_url(if self.url_on_stdin { line.trim().as_ref() } else { &self.file }) {
             return runtime.block_on(redis_import::run(url, &self.redis)).map(|()| ExitCode::SUCCESS);
         }
-        let records = if self.file.as_os_str() == "-" {
-            read_records(io::stdin().lock())?
-        } else {
-            let file =
-                File::open(&self.file).with_context(|| format!("cannot open {}", self.file.display()))?;
-            read_records(BufReader::new(file))?
-        };
+        let (count, records) = read_records(&self.file).context("nothing was imported")?;
         let store = StoreClient::new(self.store_address.address);
-        let total = crds::pluralize(records.len(), "key", "keys");
-        for record in records {
+        // The lines of one key share a lock, which keeps them in order.
+        let (locks, hasher) = ([const { Mutex::const_new(()) }; 256], RandomState::new());
+        let writes = stream::iter(records).map(async |record| {
+            let record = record.context("the file changed during the import")?;
+            let _turn = locks[hasher.hash_one(&record.key) as usize % locks.len()].lock().await;
             let ttl = record.ttl_parameter();
-            runtime
-                .block_on(store.put(record.database, &record.key, record.value.0, ttl))
-                .with_context(|| format!("imported only the keys before {:?}", record.key))?;
-        }
-        writeln!(terminal_output::stdout(), "imported {total}")?;
+            let written = store.put(record.database, &record.key, record.value.0, ttl).await;
+            written.with_context(|| format!("the import stopped at key {:?}", record.key))
+        });
+        runtime.block_on(writes.buffered(CONCURRENT_KEYS).try_collect::<()>())?;
+        writeln!(terminal_output::stdout(), "imported {}", crds::pluralize(count, "key", "keys"))?;
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -1,6 +1,8 @@
 //! Tests the `sidecar conf` and `sidecar kv status` commands against a real store.
 
 use std::{
+    collections::BTreeMap,
+    io::Write,
     process::{Command, Stdio},
     time::Duration,
 };
@@ -166,6 +168,33 @@ async fn export_and_import_keep_databases_and_binary_keys() {
 }
 
 #[tokio::test]
+async fn import_from_pipe_keeps_last_line_of_each_key() {
+    let store = TestStore::start();
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut expected = BTreeMap::new();
+    let mut text = String::new();
+    for number in 0..1000 {
+        // A long value takes longer to send than the short one after it.
+        let (key, length) =
+            (random.u8(..40) / 8 + (number / 10) as u8, if random.u8(..4) == 0 { 5_000 } else { 1 });
+        text += &format!("{{\"key\":\"{key}\",\"value\":\"{}\"}}\n", "AAAA".repeat(length + number));
+        expected.insert(key.to_string(), 3 * (length + number));
+    }
+    let mut command = Command::new(sidecar_path());
+    command.args(["kv", "import", "--address", &store.address.to_string()]);
+    let task = spawn_blocking(move || {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        child.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+        child.wait_with_output().unwrap()
+    });
+    let output = timeout_or_panic(COMMAND_TIMEOUT, "the command to exit", task).await.unwrap();
+    assert_eq!(output.stdout, b"imported 1000 keys\n");
+    for (key, length) in expected {
+        assert_eq!(store.service.store().unwrap().get(&key).await.unwrap().unwrap().len(), length, "{key}");
+    }
+}
+
+#[tokio::test]
 async fn import_accepts_byte_order_mark_and_names_utf16() {
     let store = TestStore::start();
     let text = "\u{feff}{\"key\":\"a\",\"value\":\"\"}\r\n";
@@ -200,7 +229,7 @@ async fn bad_import_changes_nothing_and_names_line() {
         &format!(r#"{{"key":"b","value":"{}"}}"#, "AAAA".repeat(gossip::MAX_VALUE_LEN / 3 + 1)),
     ] {
         let (code, _, error) = import(&store, &[r#"{"key":"a","value":""}"#, "", line].join("\r\n")).await;
-        assert!(code == Some(1) && error.contains("line 3: "), "{error}");
+        assert!(code == Some(1) && error.contains("nothing was imported: line 3: "), "{error}");
     }
     assert_eq!(store.request("GET /status", "", "").await.json()["keys"], 0);
 }
