@@ -30,6 +30,7 @@ pub(super) async fn check_addresses(
 ) {
     let mut config_maps = find_config_maps(all_objects(manifests.documents), manifests.default_namespace);
     let mut surveys = BTreeMap::new();
+    let mut policies = BTreeMap::new();
     for (index, workload) in inputs.workloads.iter().enumerate() {
         let Workload { namespace, template, .. } = workload;
         let policy = forecast.pods[index].as_ref().map(|pod| &*pod.policy);
@@ -42,9 +43,10 @@ pub(super) async fn check_addresses(
         }
         let Addresses { remote, loopback, .. } =
             Addresses::find(&Environment::new(template, namespace, &config_maps));
-        let all = inputs.change.after.effective(namespace, inputs.namespaces.get(namespace));
+        let effective = || inputs.change.after.effective(namespace, inputs.namespaces.get(namespace));
+        let all = policies.entry(namespace).or_insert_with(effective);
         let mut found: Vec<_> =
-            loopback.iter().filter_map(|address| check_loopback(address, workload, policy, &all)).collect();
+            loopback.iter().filter_map(|address| check_loopback(address, workload, policy, all)).collect();
 
         let listeners = policy.into_iter().flat_map(captured_addresses).map(|address| (address, true));
         let mut calls = BTreeMap::new();
@@ -53,17 +55,16 @@ pub(super) async fn check_addresses(
             if !surveys.contains_key(&owner) {
                 surveys.insert(owner.clone(), survey_proposed(inputs, &owner, manifests, client).await);
             }
+            let service = format!("{owner}/{name}");
+            let Some(denial) = check_rules(&address, &service, workload, policy, &surveys[&owner]) else {
+                continue;
+            };
             // A policy gives its listeners to workloads that never use them, and a running one shows its real calls.
             let pods = surveys.get(namespace).into_iter().flat_map(|survey| &survey.pods);
             let users = pods.filter(|pod| pod.policy_name == policy.map(ResourceExt::name_any));
-            let is_doubtful = is_listener && users.count() != 1;
-            let effect =
-                if is_doubtful || !workload.running.is_empty() { Effect::Warning } else { Effect::Outage };
-            if let Some(denial) =
-                check_rules(&address, &format!("{owner}/{name}"), workload, policy, &surveys[&owner])
-            {
-                calls.entry((owner, name)).or_insert(Finding { effect, ..denial });
-            }
+            let is_doubtful = is_listener && users.count() != 1 || !workload.running.is_empty();
+            let effect = if is_doubtful { Effect::Warning } else { Effect::Outage };
+            calls.entry((owner, name)).or_insert(Finding { effect, ..denial });
         }
         found.extend(calls.into_values());
         forecast.workloads[index].extend(found);

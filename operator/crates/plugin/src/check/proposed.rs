@@ -1,7 +1,10 @@
 //! `kubectl sidecar check -f FILE`: predicts the effect of applying manifests, using the cluster's state if
 //! one is reachable.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use clap::ValueEnum;
 use crds::{names, policy::SidecarPolicy};
@@ -22,7 +25,7 @@ use crate::{
     finding::{Finding, Severity},
     manifests::{
         documents::{Document, DocumentError},
-        policies::{self, LoadedPolicyFiles},
+        policies,
     },
     offline::misplaced_inject_findings,
     plugin::AllowedEffect,
@@ -66,15 +69,16 @@ impl FileCheck<'_> {
         findings.extend(unreadable.map(|text| Finding::new(Severity::Warning, text)));
 
         let mut inputs = PredictionInputs::for_files(&files, &previous, client, namespace).await;
+        let manifests = Manifests { documents: &files.documents, default_namespace: namespace };
         let mut problems = Vec::new();
         let mut effects = BTreeSet::new();
+        let mut pods = BTreeMap::new();
         for (policy, proposed) in files.policies.iter().zip(&inputs.change.proposed) {
             let owner = proposed.namespace().unwrap_or_default();
             let sources = (&inputs.services, &inputs.index);
-            let manifests = &files.documents;
-            let mut found = load_service_references(policy, &owner, sources, manifests, client).await;
+            let mut found = load_service_references(policy, &owner, sources, &files.documents, client).await;
             found.extend(
-                mesh::check_proposed_policy(policy, &inputs, &owner, manifests, namespace, client).await,
+                mesh::check_proposed_policy(policy, &inputs, &owner, manifests, client, &mut pods).await,
             );
             for outage in found.iter_mut().filter(|found| found.is_outage) {
                 outage.severity = self.severity(Effect::Outage);
@@ -83,13 +87,7 @@ impl FileCheck<'_> {
             problems.push(found);
         }
         let mut forecast = predict_with_aws_roles(&mut inputs, &files.documents, client).await;
-        check_addresses(
-            &inputs,
-            &mut forecast,
-            Manifests { documents: &files.documents, default_namespace: namespace },
-            client,
-        )
-        .await;
+        check_addresses(&inputs, &mut forecast, manifests, client).await;
         if let Some(client) = client {
             check_capacity(client, &mut forecast).await;
         }
@@ -107,13 +105,11 @@ impl FileCheck<'_> {
             // The lookup has already said why a reference is missing.
             let predicted = predicted.iter().filter(|finding| finding.effect != Effect::MissingReference);
             found.extend(predicted.map(|next| Finding::new(self.severity(next.effect), next.to_string())));
-            findings.extend(describe_policy(policy, found, &files, client).await);
+            findings.extend(describe_policy(policy, found, &inputs.workloads, client).await);
         }
         findings.extend(inputs.unread);
         if let Some(client) = client {
-            findings.extend(
-                mesh::check_proposed_webhooks(&files.policies, &files.documents, namespace, client).await,
-            );
+            findings.extend(mesh::check_proposed_webhooks(&files.policies, manifests, client).await);
         }
         let mut reports: Vec<_> =
             inputs.workloads.into_iter().zip(forecast.workloads).map(WorkloadReport::new).collect();
@@ -207,7 +203,7 @@ fn as_allowed(effect: Effect) -> Option<AllowedEffect> {
 async fn describe_policy(
     policy: &SidecarPolicy,
     mut problems: Vec<Finding>,
-    files: &LoadedPolicyFiles,
+    workloads: &[Workload],
     client: Option<&Client>,
 ) -> Vec<Finding> {
     let name = policy.name_any();
@@ -219,8 +215,11 @@ async fn describe_policy(
     let mut findings = Vec::new();
     if problems.iter().all(|problem| problem.severity != Severity::Error) {
         findings.push(Finding::ok(format!("{title} is valid")));
-        let selector = describe_unmatched_selector(policy, &owner, &files.documents, client).await;
-        problems.extend(selector.map(Finding::note));
+        if let Some(client) = client {
+            problems.extend(
+                describe_unmatched_selector(policy, &owner, workloads, client).await.map(Finding::note),
+            );
+        }
     }
     findings.extend(problems.iter().map(|problem| problem.prefixed(&format!("{title}: "))));
     findings

@@ -1,47 +1,45 @@
 //! `kubectl sidecar check -f`: finds a `podSelector` that matches nothing.
 
-use std::collections::BTreeMap;
-
 use crds::{names::annotations, policy::SidecarPolicy};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Client, api::ListParams};
-use operator_injection::inject::select::{is_cluster_scoped, selector_matches, selects_everything};
-use serde::Deserialize;
-
-use crate::{
-    cluster::injected_pods::visit_unfinished_pods,
-    manifests::{
-        documents::{Document, all_objects},
-        templates,
-    },
+use operator_injection::{
+    inject::select::{is_cluster_scoped, selector_matches, selects_everything},
+    prediction::{Workload, WorkloadSource},
 };
 
-/// Describes a `podSelector` that matches no pod in the manifests or the cluster. Returns `None` if the
+use crate::cluster::injected_pods::visit_unfinished_pods;
+
+/// Describes a `podSelector` that matches none of the `workloads`, and no pod of the cluster. Returns `None` if the
 /// cluster's pods are unknown.
 pub(super) async fn describe_unmatched_selector(
     policy: &SidecarPolicy,
     namespace: &str,
-    manifests: &[Document],
-    client: Option<&Client>,
+    workloads: &[Workload],
+    client: &Client,
 ) -> Option<String> {
     let selector = &policy.spec.pod_selector;
-    let is_selected = |pod: &ObjectMeta| {
-        let named = pod.annotations.as_ref().and_then(|all| all.get(annotations::POLICY));
-        named == policy.metadata.name.as_ref()
-            || selector_matches(selector, pod.labels.as_ref().unwrap_or(&BTreeMap::new()))
+    let namespace = (!is_cluster_scoped(policy)).then_some(namespace);
+    let is_selected = |labels: &_, named: Option<&str>| {
+        named == policy.metadata.name.as_deref() || selector_matches(selector, labels)
     };
-    let mut pods = Vec::new();
-    for object in all_objects(manifests) {
-        let metadata = |pod: &String| ObjectMeta::deserialize(&object.pointer(pod)?["metadata"]).ok();
-        pods.extend(templates::find_pods(object).iter().filter_map(metadata));
-    }
-    if selects_everything(selector) || pods.iter().any(is_selected) {
+    let is_known = |workload: &Workload| {
+        workload.source != WorkloadSource::Removed
+            && namespace.is_none_or(|namespace| namespace == workload.namespace)
+            && is_selected(
+                &workload.labels(),
+                workload.template["metadata"]["annotations"][annotations::POLICY].as_str(),
+            )
+    };
+    if selects_everything(selector) || workloads.iter().any(is_known) {
         return None;
     }
     let mut has_match = false;
-    let namespace = (!is_cluster_scoped(policy)).then_some(namespace);
-    let visit = |pod| has_match |= is_selected(&pod);
-    visit_unfinished_pods(client?, namespace, ListParams::default(), visit).await.ok()?;
+    let visit = |ObjectMeta { labels, annotations, .. }| {
+        let named = annotations.as_ref().and_then(|all| all.get(annotations::POLICY));
+        has_match |= is_selected(&labels.unwrap_or_default(), named.map(String::as_str));
+    };
+    visit_unfinished_pods(client, namespace, ListParams::default(), visit).await.ok()?;
     let problem = "spec.podSelector: matches no pod in these files or the cluster";
     (!has_match).then(|| format!("{problem}; correct the labels, or create the pods"))
 }

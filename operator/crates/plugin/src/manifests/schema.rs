@@ -11,7 +11,8 @@ use crds::{
     truncate,
     units::redact_url,
 };
-use kube_cel::{Validator, apply_defaults};
+use itertools::Itertools;
+use kube_cel::{CompiledSchema, compile_schema, validate_compiled};
 use operator_injection::index::empty_features;
 use regex::{Regex, regex};
 use serde_json::{Map, Value};
@@ -28,16 +29,23 @@ const MATCH_LABELS: &str = "matchLabels";
 
 pub(super) const POLICY_KINDS: [&str; 2] = ["SidecarPolicy", "ClusterSidecarPolicy"];
 
-// Generating a CRD takes several times as long as validating a policy against it.
-static POLICY_CRD: LazyLock<Value> = LazyLock::new(|| offline_policy_crd().unwrap_or_default());
-static CLUSTER_POLICY_CRD: LazyLock<Value> =
-    LazyLock::new(|| offline_cluster_policy_crd().unwrap_or_default());
+/// A CRD and its compiled rules. Preparing them takes many times as long as validating a policy.
+type PreparedCrd = LazyLock<(Value, CompiledSchema)>;
+
+static POLICY_CRD: PreparedCrd = LazyLock::new(|| with_rules(offline_policy_crd().unwrap_or_default()));
+static CLUSTER_POLICY_CRD: PreparedCrd =
+    LazyLock::new(|| with_rules(offline_cluster_policy_crd().unwrap_or_default()));
+
+fn with_rules(crd: Value) -> (Value, CompiledSchema) {
+    let rules = compile_schema(&crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]);
+    (crd, rules)
+}
 
 /// Parses and validates a policy as `kubectl apply` would, reporting multiple errors at once. A
 /// ClusterSidecarPolicy is converted to its namespaced form.
 pub(super) fn parse_policy(object: &Value) -> Result<SidecarPolicy, Vec<FieldError>> {
     let is_cluster_scoped = object["kind"] == POLICY_KINDS[1];
-    let crd = if is_cluster_scoped { &*CLUSTER_POLICY_CRD } else { &*POLICY_CRD };
+    let (crd, rules) = if is_cluster_scoped { &*CLUSTER_POLICY_CRD } else { &*POLICY_CRD };
     let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
     let mut collector = ErrorCollector::default();
     collector.check_version_and_name(object, crd);
@@ -54,14 +62,12 @@ pub(super) fn parse_policy(object: &Value) -> Result<SidecarPolicy, Vec<FieldErr
         true => serde_path_to_error::deserialize(object).map(ClusterSidecarPolicy::into_policy),
         false => serde_path_to_error::deserialize(object),
     })?;
-    // Like the API server, apply the schema's defaults before evaluating CEL rules.
-    let defaulted = apply_defaults(schema, object);
-    Validator::new().validate(schema, &defaulted, None).map_err(|errors| {
+    validate_compiled(rules, object, None).map_err(|errors| {
         let field_error = |error: &kube_cel::ValidationError| FieldError {
             path: to_json_pointer(&error.field_path),
             message: error.message.clone(),
         };
-        errors.iter().map(field_error).collect::<Vec<FieldError>>()
+        errors.iter().map(field_error).sorted_by(|a, b| a.path.cmp(&b.path)).collect_vec()
     })?;
     Ok(policy)
 }

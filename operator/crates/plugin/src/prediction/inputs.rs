@@ -214,10 +214,11 @@ impl PredictionInputs {
         *after = before.clone();
         apply_files(after, files, home, None);
         proposed.extend(files.policies.iter().map(|policy| Arc::new(in_namespace(policy, home))));
+        let kept = BTreeSet::from_iter(proposed.iter().map(|policy| ObjectKey::from_object(&**policy)));
         // An invalid policy is still in the files, so nothing is known to be deleted.
         for policy in previous.policies.iter().filter(|_| files.errors.is_empty()) {
             let key = ObjectKey::from_object(&in_namespace(policy, home));
-            if proposed.iter().all(|kept| ObjectKey::from_object(&**kept) != key) {
+            if !kept.contains(&key) {
                 match names::strip_cluster_prefix(&key.name) {
                     Some(name) => _ = after.cluster.remove(name),
                     None => _ = after.namespaced.remove(&key),
@@ -273,8 +274,9 @@ fn items_if_installed<K: Clone>(listed: kube::Result<ObjectList<K>>) -> kube::Re
 /// Gives each workload its template of the previous release. If that release's files have only policies, the
 /// templates are taken to be unchanged.
 fn assume_running(proposed: &mut [Workload], previous: &[Workload]) {
+    let by_key = BTreeMap::from_iter(previous.iter().rev().map(|old| (workloads::key(old), old)));
     for workload in proposed {
-        let same = previous.iter().find(|old| workloads::key(old) == workloads::key(workload));
+        let same = by_key.get(&workloads::key(workload)).copied();
         let old = same.or(previous.is_empty().then_some(&*workload)).filter(|old| old.replicas != Some(0));
         workload.previous_template = old.map(|old| old.template.clone());
     }

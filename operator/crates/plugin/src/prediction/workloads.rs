@@ -30,8 +30,10 @@ const TEMPLATE_OWNERS: [(&str, &str); 4] =
 
 /// Returns a workload for each pod and pod template. `namespace` is the default for documents without one.
 pub(super) fn from_manifests(documents: &[Document], namespace: &str) -> Vec<Workload> {
+    let autoscalers =
+        Vec::from_iter(all_objects(documents).filter(|object| object["spec"]["scaleTargetRef"].is_object()));
     let with_autoscaler = |workload: Workload| {
-        let autoscaler = all_objects(documents).find(|object| {
+        let autoscaler = autoscalers.iter().find(|object| {
             let target = &object["spec"]["scaleTargetRef"];
             let owner = object["metadata"]["namespace"].as_str().unwrap_or(namespace);
             owner == workload.namespace && target["kind"] == workload.kind && target["name"] == workload.name

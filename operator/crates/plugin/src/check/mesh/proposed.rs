@@ -1,7 +1,10 @@
 //! `kubectl sidecar check -f`: predicts the calls that would fail if a policy's mesh were changed.
 //! The policies are those of the prediction, but these checks also need live traffic and more kinds of object.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use crds::{
     mesh::MeshCapture,
@@ -35,33 +38,29 @@ use super::{
 use crate::{
     check::references::find_exports,
     finding::{Finding, Severity},
-    manifests::documents::Document,
     prediction::{inputs::PredictionInputs, services::ServiceLookup},
 };
 
-/// Checks the mesh of a proposed policy in `namespace`, or its removal.
+/// Checks the mesh of a proposed policy in `namespace`, or its removal. `listings` keeps the pods of each scope for the
+/// next policy.
 pub(crate) async fn check_proposed_policy(
     policy: &SidecarPolicy,
     inputs: &PredictionInputs,
     namespace: &str,
-    documents: &[Document],
-    default_namespace: &str,
+    manifests: Manifests<'_>,
     client: Option<&Client>,
+    listings: &mut BTreeMap<Option<String>, kube::Result<Vec<SurveyedPod>>>,
 ) -> Vec<Finding> {
-    let manifests = Manifests { documents, default_namespace };
+    let Manifests { documents, default_namespace } = manifests;
     let scope = (!is_cluster_scoped(policy)).then_some(namespace);
-    let listed = match client {
-        Some(client) => list_pods(client, scope).await,
-        None => Ok(Vec::new()),
-    };
-    let Some(mesh) = &policy.spec.mesh else {
-        return Vec::from_iter(check_removal(policy, inputs, &listed.unwrap_or_default()));
-    };
-    let mut problems = Vec::new();
-    let pods = listed.unwrap_or_else(|error| {
-        problems.push(Finding::unknown("pods", &error));
-        Vec::new()
-    });
+    let key = scope.map(str::to_owned);
+    if let Some(client) = client.filter(|_| !listings.contains_key(&key)) {
+        listings.insert(key.clone(), list_pods(client, scope).await);
+    }
+    let listed = listings.entry(key).or_insert(Ok(Vec::new()));
+    let pods = listed.as_deref().unwrap_or_default();
+    let Some(mesh) = &policy.spec.mesh else { return Vec::from_iter(check_removal(policy, inputs, pods)) };
+    let mut problems = Vec::from_iter(listed.as_ref().err().map(|error| Finding::unknown("pods", error)));
     if let Some(client) = client {
         problems.extend(check_proposed_accounts(policy, &mesh.access, namespace, manifests, client).await);
     }
@@ -94,19 +93,18 @@ pub(crate) async fn check_proposed_policy(
 /// policies are left to [`check_proposed_policy`].
 pub(crate) async fn check_proposed_webhooks(
     proposed: &[SidecarPolicy],
-    documents: &[Document],
-    default_namespace: &str,
+    manifests: Manifests<'_>,
     client: &Client,
 ) -> Vec<Finding> {
-    let api_server = ApiServerCalls::new(None, documents);
+    let api_server = ApiServerCalls::new(None, manifests.documents);
     let mut findings = Vec::new();
     for namespace in api_server.proposed_namespaces() {
         let (mut survey, mut found) = calls::survey_namespace(client, namespace).await;
         let policies = survey.policies.remove(namespace).unwrap_or_default();
-        assume_applied(&mut survey, Manifests { documents, default_namespace }, namespace, &policies);
+        assume_applied(&mut survey, manifests, namespace, &policies);
         let is_proposed = |pod: &SurveyedPod| {
             proposed.iter().any(|policy| {
-                let owner = policy.metadata.namespace.as_deref().unwrap_or(default_namespace);
+                let owner = policy.metadata.namespace.as_deref().unwrap_or(manifests.default_namespace);
                 (owner == namespace || is_cluster_scoped(policy)) && uses_policy(pod, policy)
             })
         };
@@ -141,10 +139,8 @@ pub(crate) async fn survey_proposed(
 
 /// Returns `true` if the pod has `policy`, or a combination that includes it.
 fn uses_policy(pod: &SurveyedPod, policy: &SidecarPolicy) -> bool {
-    let name = policy.name_any();
-    pod.policy_name
-        .as_ref()
-        .is_some_and(|used| *used == name || names::is_part_of_combined_policy(&name, used))
+    let both = policy.metadata.name.as_ref().zip(pod.policy_name.as_ref());
+    both.is_some_and(|(name, used)| names::is_part_of_combined_policy(name, used))
 }
 
 /// Reports the pods whose only mesh is in the cluster's version of `policy`, or may be.
