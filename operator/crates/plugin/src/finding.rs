@@ -1,20 +1,23 @@
 //! The results of `kubectl sidecar check`, printed one per line.
 
-use std::fmt;
-
 use operator_diagnosis::{diagnosis::Problem, errors::format_error_chain};
 use serde::Serialize;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, derive_more::Display)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Severity {
+    #[display("ok  ")]
     Ok,
+    #[display("note")]
     Note,
+    #[display("warn")]
     Warning,
+    #[display("BAD ")]
     Error,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, derive_ctor::ctor)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, derive_ctor::ctor, derive_more::Display)]
+#[display("{severity}  {text}")]
 pub(super) struct Finding {
     pub(super) severity: Severity,
     #[serde(rename = "message")]
@@ -53,17 +56,5 @@ impl Finding {
     /// Creates a note that `subject` could not be checked because an API request failed.
     pub(super) fn unknown(subject: &str, error: &kube::Error) -> Self {
         Self::note(format!("{subject}: unknown ({})", format_error_chain(error)))
-    }
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let severity = match self.severity {
-            Severity::Ok => "ok  ",
-            Severity::Note => "note",
-            Severity::Warning => "warn",
-            Severity::Error => "BAD ",
-        };
-        write!(f, "{severity}  {}", self.text)
     }
 }

@@ -39,6 +39,6 @@ pub use metrics::KvMetrics;
 pub use prefix_values::{PrefixTooLarge, PrefixValues};
 pub use service::{KvError, KvListener, KvService, PreparedKvConfig};
 pub use settings::validate_config;
-pub use status::{KvStatus, PeerStatus, SyncState};
+pub use status::{KvStatus, PeerStatus};
 pub use store::{KvHandle, StoreClosed};
 pub use thread::{KeyListing, PreviouslySeenKey};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 pub struct KvStatus {
     pub group: String,
-    pub state: SyncState,
+    pub state: Readiness,
     /// Number of keys that have a value.
     pub keys: usize,
     /// Memory used by keys and values.
@@ -54,31 +54,11 @@ pub struct PeerStatus {
     pub skipped: Vec<SocketAddr>,
 }
 
-/// Whether the store has caught up with its group.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
-pub enum SyncState {
-    /// The initial sync is in progress.
-    #[default]
-    #[display("syncing: still catching up with its peers")]
-    Syncing,
-    #[display("synced")]
-    Synced,
-    /// The store has no peers.
-    #[display("alone: no peers")]
-    Alone,
-    /// The group is new: this store has contacted all peers, and none of them had finished its initial sync.
-    #[display("synced: the group is new")]
-    NewGroup,
-    /// The store is cut off from its peers, or reached no synced one in time. Keys may be missing.
-    #[display("cut off: no synced peer is reachable, so keys may be missing")]
-    Unreachable,
-}
-
 impl KvStatus {
     pub(super) fn new(settings: &NodeSettings, revision: u64, node: &gossip::NodeStatus) -> Self {
         let mut status = Self {
             group: settings.group.clone(),
-            state: node.readiness.into(),
+            state: node.readiness,
             keys: node.keys,
             used_bytes: node.value_bytes,
             max_bytes: settings.max_size,
@@ -103,7 +83,7 @@ impl KvStatus {
         if status.peers.is_isolated() {
             status.peers.agreeing = 0.0;
             if node.readiness.is_ready() {
-                status.state = SyncState::Unreachable;
+                status.state = Readiness::Unreachable;
             }
         }
         status
@@ -113,18 +93,6 @@ impl KvStatus {
 impl PeerStatus {
     pub(super) fn is_isolated(&self) -> bool {
         self.known > 0 && self.connected == 0
-    }
-}
-
-impl From<Readiness> for SyncState {
-    fn from(readiness: Readiness) -> Self {
-        match readiness {
-            Readiness::Syncing => Self::Syncing,
-            Readiness::Synced => Self::Synced,
-            Readiness::Alone => Self::Alone,
-            Readiness::NewGroup => Self::NewGroup,
-            Readiness::Unreachable => Self::Unreachable,
-        }
     }
 }
 

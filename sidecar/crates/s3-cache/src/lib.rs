@@ -8,10 +8,7 @@ mod disk;
 mod error;
 mod metrics;
 
-use std::{
-    fmt,
-    hash::{Hash, Hasher},
-};
+use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
 
@@ -33,7 +30,8 @@ pub use self::{
 };
 
 /// The key under which an object is stored: a SHA-256 hash of everything that identifies the object.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("{}", hex::encode(_0))]
 pub struct CacheKey(pub [u8; 32]);
 
 /// A request looks its key up many times, and a part of a SHA-256 hash spreads as well as all of it.
@@ -89,11 +87,5 @@ impl CacheKey {
     fn short_hash(self) -> u32 {
         let [a, b, c, d, ..] = self.0;
         u32::from_be_bytes([a, b, c, d])
-    }
-}
-
-impl fmt::Display for CacheKey {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
     }
 }

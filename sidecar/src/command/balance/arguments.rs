@@ -102,8 +102,8 @@ pub(in crate::command) struct BalanceArgs {
     pub(super) auto_tls_host: Vec<String>,
 
     /// Maximum TLS version, for both clients and servers
-    #[arg(long, value_name = "VERSION", env, value_enum, default_value = "1.3")]
-    pub(super) tls_max: MaxTlsVersion,
+    #[arg(long, value_name = "VERSION", env, value_parser = ["1.2", "1.3"], default_value = "1.3")]
+    pub(super) tls_max: String,
 
     /// Cache responses in this directory, and revalidate them with the servers on every request
     #[arg(long, value_name = "DIR", group = "cache_tier")]
@@ -327,15 +327,6 @@ pub(super) enum BalanceAlgorithmArg {
     Least,
     /// Pick a server at random.
     Random,
-}
-
-/// The maximum TLS version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum MaxTlsVersion {
-    #[value(name = "1.2")]
-    V1_2,
-    #[value(name = "1.3")]
-    V1_3,
 }
 
 /// The traffic selected by `--trace`.

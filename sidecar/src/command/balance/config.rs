@@ -17,7 +17,7 @@ use crds::{
 };
 
 use super::{
-    arguments::{BalanceAlgorithmArg, BalanceArgs, MaxTlsVersion, TraceMode},
+    arguments::{BalanceAlgorithmArg, BalanceArgs, TraceMode},
     secret::SecretPaths,
     site::{SiteArgument, SiteEndpoint, SiteParseError},
 };
@@ -122,13 +122,8 @@ fn cache_config(arguments: &BalanceArgs, host_info: &HostEnvironment) -> Result<
     }))
 }
 
-impl From<MaxTlsVersion> for TlsVersion {
-    fn from(max_version: MaxTlsVersion) -> Self {
-        match max_version {
-            MaxTlsVersion::V1_2 => Self::V12,
-            MaxTlsVersion::V1_3 => Self::V13,
-        }
-    }
+fn max_tls_version(arguments: &BalanceArgs) -> TlsVersion {
+    if arguments.tls_max == "1.2" { TlsVersion::V12 } else { TlsVersion::V13 }
 }
 
 /// Returns the wildcard address. `::` also accepts IPv4 connections.
@@ -141,7 +136,7 @@ fn listener_tls(arguments: &BalanceArgs, host_info: &HostEnvironment) -> Result<
         let hosts = arguments.auto_tls_host.iter().map(|host| host.parse());
         let hosts = hosts.collect::<Result<_, _>>().map_err(BalanceArgsError::AutoTlsHost)?;
         return Ok(Some(ListenerTls {
-            max_version: arguments.tls_max.into(),
+            max_version: max_tls_version(arguments),
             settings: ListenerTlsSettings {
                 self_signed: Some(SelfSigned { hosts }),
                 ..ListenerTlsSettings::default()
@@ -154,7 +149,7 @@ fn listener_tls(arguments: &BalanceArgs, host_info: &HostEnvironment) -> Result<
         certificate_file: Some(path_to_string(certificate, "--cert")?),
         key_file: Some(path_to_string(key, "--key")?),
         key_password_file: host_info.secret_paths.key_password.clone(),
-        max_version: arguments.tls_max.into(),
+        max_version: max_tls_version(arguments),
         ..ListenerTls::default()
     }))
 }
@@ -173,7 +168,7 @@ fn backend_tls(arguments: &BalanceArgs) -> Result<BackendTls> {
         client_certificate,
         settings: BackendTlsSettings {
             insecure_skip_verify: arguments.insecure,
-            max_version: arguments.tls_max.into(),
+            max_version: max_tls_version(arguments),
             ..BackendTlsSettings::default()
         },
         ..BackendTls::default()

@@ -12,8 +12,9 @@ use parking_lot::Mutex;
 const MIN_LOOKUPS_PER_SWEEP: usize = 64;
 
 /// A reference-counted map of a pod's labels or annotations.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, derive_more::Deref)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, derive_more::Deref, derive_more::From)]
 #[deref(forward)]
+#[from(BTreeMap<String, String>)]
 pub struct MetadataMap(Arc<BTreeMap<String, String>>);
 
 /// Deduplicates the [`MetadataMap`]s of cached pods.
@@ -41,12 +42,6 @@ impl MetadataInterner {
         }
         state.maps.insert(map.clone());
         map
-    }
-}
-
-impl From<BTreeMap<String, String>> for MetadataMap {
-    fn from(map: BTreeMap<String, String>) -> Self {
-        Self(Arc::new(map))
     }
 }
 

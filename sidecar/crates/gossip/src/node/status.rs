@@ -4,20 +4,27 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use super::{capacity::Shortages, output::CloseReason};
 
-/// Whether a node is ready to serve, and why.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+/// Whether a node is ready to serve, and why. The variants' names are part of `GET /status`.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize, derive_more::Display,
+)]
 pub enum Readiness {
     /// Not ready: the node is still catching up with the group.
     #[default]
+    #[display("syncing: still catching up with its peers")]
     Syncing,
     /// The node has completed an anti-entropy round with a peer that has the group's data.
+    #[display("synced")]
     Synced,
     /// The node is the only member.
+    #[display("alone: no peers")]
     Alone,
     /// The group is new: this node has completed an anti-entropy round with every member, and none of them
     /// had finished its initial sync.
+    #[display("synced: the group is new")]
     NewGroup,
     /// The node has stopped waiting for members that do not respond. Keys may be missing until they respond.
+    #[display("cut off: no synced peer is reachable, so keys may be missing")]
     Unreachable,
 }
 

@@ -2,7 +2,6 @@
 
 use std::{
     any::Any,
-    fmt,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
@@ -23,6 +22,8 @@ use crate::{
 };
 
 /// A request whose response head has been received. Dropping it closes the connection.
+#[derive(derive_more::Display)]
+#[display("{source}")]
 pub(crate) struct UpstreamExchange {
     pub(crate) connection: Box<UpstreamConnection>,
     source: ResponseSource,
@@ -38,9 +39,13 @@ pub(crate) trait PlannedBody: Any {
     fn sent_at(&self) -> Option<Instant>;
 }
 
+#[derive(derive_more::Display)]
 enum ResponseSource {
+    #[display("{}", _0.inflight_guard.backend().address)]
     Backend(SelectedBackend),
+    #[display("the cache")]
     Cache(Arc<CacheCounters>),
+    #[display("the cache group")]
     RemoteCache(Box<dyn RemoteCache>),
 }
 
@@ -263,16 +268,5 @@ impl UpstreamExchange {
     /// Returns `true` if the pinned connection stays open after this response.
     pub(crate) fn pinned_connection_stays_open(&self, response: &ResponseHead) -> bool {
         response.keep_alive && self.selected_backend().is_some_and(|selected| selected.pool.is_open())
-    }
-}
-
-/// Displays the backend address or "the cache", for logs.
-impl fmt::Display for UpstreamExchange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.source {
-            ResponseSource::Backend(selected) => selected.inflight_guard.backend().address.fmt(f),
-            ResponseSource::Cache(_) => f.write_str("the cache"),
-            ResponseSource::RemoteCache(_) => f.write_str("the cache group"),
-        }
     }
 }

@@ -49,20 +49,14 @@ struct PooledHttp2Connection<O> {
     _open_guard: O,
 }
 
-impl PoolError {
+impl Clone for PoolError {
     /// Returns the error as every request that waited for the connection sees it, with only its kind and message.
-    pub(super) fn to_shared(&self) -> Self {
+    fn clone(&self) -> Self {
         match self {
             Self::LimitReached => Self::LimitReached,
             Self::SettingsTimeout => Self::SettingsTimeout,
             Self::Failed(error) => Self::Failed(io::Error::new(error.kind(), error.to_string())),
         }
-    }
-}
-
-impl Clone for PoolError {
-    fn clone(&self) -> Self {
-        self.to_shared()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Tests that a full or isolated store names the cause and the fix.
 
 use crds::diagnosis::Code;
-use sidecar_kv_server::{KvStatus, SyncState};
+use gossip::Readiness;
+use sidecar_kv_server::KvStatus;
 
 use crate::{
     peers::{SHARED_KEY, start_member},
@@ -60,7 +61,7 @@ async fn store_that_loses_its_peer_is_not_synced() {
     drop((peer.listener, peer.peers));
     peer.service.shutdown(STEP_TIMEOUT).await;
     let status = wait_for_problem(&store, "they refuse connections").await;
-    assert_eq!((status.state, status.peers.agreeing), (SyncState::Unreachable, 0.0));
+    assert_eq!((status.state, status.peers.agreeing), (Readiness::Unreachable, 0.0));
     assert!(status.to_string().contains("port 15471"), "{status}");
 }
 

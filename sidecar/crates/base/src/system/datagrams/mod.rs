@@ -104,12 +104,6 @@ struct ControlBuffer([u8; CONTROL_BUFFER_SIZE]);
 
 impl Default for RecvBatch {
     fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl RecvBatch {
-    pub fn new() -> Self {
         // SAFETY: `RecvBuffers` contains only integers and raw pointers, for which zero is valid.
         let buffers = unsafe { Box::<RecvBuffers>::new_zeroed().assume_init() };
         let buffers = NonNull::from(Box::leak(buffers));
@@ -130,7 +124,9 @@ impl RecvBatch {
         }
         Self { buffers, metadata: Vec::with_capacity(BATCH_SIZE) }
     }
+}
 
+impl RecvBatch {
     /// Receives up to [`BATCH_SIZE`] messages without blocking, replacing the previous ones. Returns their
     /// number.
     pub fn receive(&mut self, socket: impl AsFd) -> io::Result<usize> {

@@ -25,7 +25,7 @@ fn connected_pair(ip: &str) -> (UdpSocket, UdpSocket) {
 
 /// Receives all pending datagrams. Loopback delivers them before the send returns.
 fn receive_all(socket: &UdpSocket) -> Vec<Vec<u8>> {
-    let mut batch = RecvBatch::new();
+    let mut batch = RecvBatch::default();
     let mut all = Vec::new();
     while batch.receive(socket).is_ok() {
         for message in batch.iter() {
@@ -58,7 +58,7 @@ fn batch_preserves_order_and_source() {
         one.send(b"first").unwrap();
         two.send_to(b"", to.local_addr().unwrap()).unwrap();
         one.send(b"third").unwrap();
-        let mut batch = RecvBatch::new();
+        let mut batch = RecvBatch::default();
         assert_eq!(batch.receive(&to).unwrap(), 3);
         let a = one.local_addr().ok();
         let b = two.local_addr().ok();
@@ -75,7 +75,7 @@ fn receive_stops_at_batch_size() {
     for byte in 0..=BATCH_SIZE as u8 {
         from.send(&[byte]).unwrap();
     }
-    let mut batch = RecvBatch::new();
+    let mut batch = RecvBatch::default();
     assert_eq!(batch.receive(&to).unwrap(), BATCH_SIZE);
     assert_eq!(batch.iter().last().unwrap().bytes, [BATCH_SIZE as u8 - 1]);
     assert_eq!(batch.receive(&to).unwrap(), 1);
@@ -104,7 +104,7 @@ fn segments_are_coalesced_only_with_gro() {
         let last = [3; 7];
         let slices = [IoSlice::new(&parts[0]), IoSlice::new(&parts[1]), IoSlice::new(&last)];
         send_segments(&from, &CONNECTED_PEER, &slices, 300).unwrap();
-        let mut batch = RecvBatch::new();
+        let mut batch = RecvBatch::default();
         assert_eq!(batch.receive(&to).unwrap(), if use_gro { 1 } else { 3 });
         if use_gro {
             let message = batch.iter().next().unwrap();
@@ -125,7 +125,7 @@ fn replies_from_original_destination() {
         // A connected socket only accepts replies from that address.
         client.connect((destination, server.local_addr().unwrap().port())).unwrap();
         client.send(b"question").unwrap();
-        let mut batch = RecvBatch::new();
+        let mut batch = RecvBatch::default();
         batch.receive(&server).unwrap();
         let request = batch.iter().next().unwrap();
         assert_eq!(request.destination.map(|ip| ip.to_canonical()), Some(destination));

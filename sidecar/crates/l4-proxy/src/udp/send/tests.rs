@@ -111,7 +111,7 @@ fn drops_only_oversized_datagram() {
     let (stats, cursor) = send_all(&sender, &Cell::new(true), &payloads);
     assert_eq!(stats, SendStats { datagrams: 2, bytes: 3, dropped_too_long: 1, dropped_buffer_full: 0 });
     assert_eq!(remaining_datagrams(&payloads, cursor), 0);
-    let mut batch = RecvBatch::new();
+    let mut batch = RecvBatch::default();
     assert_eq!(batch.receive(&receiver).unwrap(), 2);
 }
 
@@ -131,7 +131,7 @@ fn splits_payload_when_gso_disabled() {
     gso_enabled.set(false);
     send(&target, &[Payload::new(&bytes, 30)], &mut cursor, &mut stats).unwrap();
     assert_eq!((stats.datagrams, stats.bytes), (4, 100));
-    let mut batch = RecvBatch::new();
+    let mut batch = RecvBatch::default();
     assert_eq!(batch.receive(&receiver).unwrap(), 4);
 }
 
@@ -178,7 +178,7 @@ proptest! {
         prop_assert_eq!(remaining_datagrams(&payloads, cursor), 0);
         prop_assert_eq!(stats.datagrams, expected.len() as u64);
         prop_assert_eq!(stats.bytes, buffers.iter().map(|buffer| buffer.len() as u64).sum::<u64>());
-        let mut batch = RecvBatch::new();
+        let mut batch = RecvBatch::default();
         let mut arrived = Vec::new();
         receiver.set_nonblocking(true).unwrap();
         while batch.receive(&receiver).is_ok() {

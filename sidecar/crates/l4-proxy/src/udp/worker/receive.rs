@@ -11,7 +11,7 @@ thread_local! {
 }
 
 pub(super) fn with_receive_buffers<R>(f: impl FnOnce(&mut RecvBatch) -> R) -> R {
-    RECEIVE_BUFFERS.with_borrow_mut(|buffers| f(buffers.get_or_insert_with(RecvBatch::new)))
+    RECEIVE_BUFFERS.with_borrow_mut(|buffers| f(buffers.get_or_insert_with(RecvBatch::default)))
 }
 
 /// Receives one batch and returns `true` if there may be more. A partial batch means that the socket is
