@@ -1,6 +1,6 @@
 //! A backend that responds with its pod's name. On SIGTERM, it either drains gracefully or simulates a crash.
 
-use std::{env, net::IpAddr, process, sync::Arc};
+use std::{env, net::IpAddr, num::NonZeroU32, process, sync::Arc};
 
 use bytes::Bytes;
 use clap::Args;
@@ -11,6 +11,8 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{log_progress, server};
+
+const STALL: std::time::Duration = std::time::Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub struct ServeArgs {
@@ -26,6 +28,9 @@ pub struct ServeArgs {
     /// Delay each response by this long, so that requests are always in flight.
     #[arg(long, default_value = "0s")]
     delay: Duration,
+    /// Delay one in this many responses by another half second, at random.
+    #[arg(long)]
+    stall_one_in: Option<NonZeroU32>,
     /// Keep serving for this long after SIGTERM, so that the endpoint's removal reaches every client. 0s
     /// exits immediately, dropping in-flight requests like a killed process.
     #[arg(long, default_value = "5s")]
@@ -60,7 +65,8 @@ impl ServeArgs {
                     (&Method::GET | &Method::HEAD, "/healthz") => respond(StatusCode::OK, &name, "ok"),
                     (&Method::POST, "/crash") => process::exit(1),
                     (&Method::GET | &Method::HEAD | &Method::PUT, _) => {
-                        sleep(delay).await;
+                        let stalls = self.stall_one_in.is_some_and(|count| fastrand::u32(..count.get()) == 0);
+                        sleep(if stalls { delay + STALL } else { delay }).await;
                         respond(StatusCode::OK, &name, &name)
                     }
                     _ => respond(StatusCode::METHOD_NOT_ALLOWED, &name, "only GET, PUT and POST /crash"),

@@ -17,7 +17,6 @@ import (
 
 const (
 	clientsPerPod  = 2
-	maxPause       = 8 * time.Millisecond
 	reconnectDelay = 50 * time.Millisecond
 )
 
@@ -28,6 +27,8 @@ type endpoint struct {
 	pod         int
 	redis, http string
 	onlyReads   bool
+	// namespace is the path of the network namespace in which to connect, if that is not our own.
+	namespace string
 }
 
 // application is the clients of one pod.
@@ -48,6 +49,19 @@ func startApplication(h *history, w workload, at endpoint) *application {
 		a.running.Go(func() { c.run(ctx) })
 	}
 	return a
+}
+
+func runApplications(h *history, w workload, endpoints []endpoint, duration time.Duration) (err error) {
+	h.started = time.Now()
+	var applications []*application
+	for _, at := range endpoints {
+		applications = append(applications, startApplication(h, w, at))
+	}
+	time.Sleep(duration)
+	for _, a := range applications {
+		err = errors.Join(err, a.stop())
+	}
+	return err
 }
 
 // stop lets the clients finish their requests, and then reads every key. It fails if a client has hung.
@@ -90,7 +104,7 @@ func (c *client) run(ctx context.Context) {
 		}
 		var previous *operation
 		for _, pipeline := range c.generator.next() {
-			time.Sleep(time.Duration(c.generator.random.Int64N(int64(maxPause))))
+			time.Sleep(time.Duration(c.generator.random.Int64N(int64(c.generator.maxPause))))
 			if previous = c.perform(pipeline, previous); c.connection == nil {
 				time.Sleep(reconnectDelay)
 				break
@@ -100,7 +114,7 @@ func (c *client) run(ctx context.Context) {
 }
 
 func (c *client) connect() error {
-	connection, err := stores.Dial(c.endpoint.redis)
+	connection, err := c.endpoint.dial()
 	if err != nil {
 		return err
 	}

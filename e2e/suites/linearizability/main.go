@@ -23,6 +23,9 @@ type options struct {
 	fault     string
 	omitted   []string
 	verbose   bool
+	// namespaces and address locate the stores of running pods.
+	namespaces []string
+	address    string
 }
 
 func main() {
@@ -39,6 +42,11 @@ func main() {
 func parseOptions() (o options, err error) {
 	flag.StringVar(&o.sidecar, "sidecar", "", "path of the sidecar to test")
 	flag.StringVar(&o.valkey, "valkey", "", "path of valkey-server, to check the suite itself")
+	flag.Func("pod", "path of a running pod's network namespace; repeat it for each pod", func(path string) error {
+		o.namespaces = append(o.namespaces, path)
+		return nil
+	})
+	flag.StringVar(&o.address, "address", "127.0.0.1:6379", "address of the store in each --pod")
 	flag.Uint64Var(&o.seed, "seed", rand.Uint64N(1e6), "seed of the first history; each further one has the next seed")
 	flag.IntVar(&o.histories, "histories", len(faults), "number of histories")
 	flag.StringVar(&o.fault, "fault", "", "fault of all histories: "+strings.Join(faultNames(), ", ")+" (default: by seed)")
@@ -49,8 +57,8 @@ func parseOptions() (o options, err error) {
 	switch {
 	case flag.NArg() > 0:
 		return o, fmt.Errorf("unexpected argument %q", flag.Arg(0))
-	case (o.sidecar == "") == (o.valkey == ""):
-		return o, errors.New("specify either --sidecar or --valkey")
+	case (o.sidecar == "") == (o.valkey == "") && len(o.namespaces) == 0:
+		return o, errors.New("specify one of --sidecar, --valkey and --pod")
 	case o.fault != "" && !slices.Contains(faultNames(), o.fault):
 		return o, fmt.Errorf("unknown fault %q; choose from: %s", o.fault, strings.Join(faultNames(), ", "))
 	}
@@ -60,6 +68,9 @@ func parseOptions() (o options, err error) {
 func run(o options) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	if len(o.namespaces) > 0 {
+		return watchPods(ctx, o)
+	}
 	record := recordStores
 	if o.valkey != "" {
 		record = recordValkey

@@ -122,12 +122,14 @@ type workload struct {
 	database int
 	writes   []string
 	omitted  []string
+	maxPause time.Duration
 }
 
 // newWorkload varies the mix, because a key's type or deadline rarely lasts long among all commands.
 func newWorkload(seed uint64, omitted []string) workload {
 	random := rand.New(rand.NewPCG(seed, 1))
-	w := workload{seed: seed, database: random.IntN(3) / 2, omitted: omitted, writes: flushTemplates}
+	w := workload{seed: seed, database: random.IntN(3) / 2, omitted: omitted, writes: flushTemplates,
+		maxPause: 8 * time.Millisecond}
 	for _, templates := range [][]string{stringTemplates, hashTemplates, setTemplates, keyTemplates} {
 		w.writes = slices.Concat(w.writes, slices.Repeat(templates, 1<<random.IntN(5)))
 	}

@@ -47,14 +47,5 @@ func recordServers(o options, seed uint64, readsFromReplica bool) (*history, err
 		endpoints = append(endpoints, endpoint{pod: 3, redis: replica.Address, onlyReads: true})
 	}
 	w := newWorkload(seed, slices.Concat(o.omitted, []string{"HTTP"}))
-	h.started = time.Now()
-	var applications []*application
-	for _, at := range endpoints {
-		applications = append(applications, startApplication(h, w, at))
-	}
-	time.Sleep(2 * time.Second)
-	for _, a := range applications {
-		err = errors.Join(err, a.stop())
-	}
-	return h, err
+	return h, runApplications(h, w, endpoints, 2*time.Second)
 }

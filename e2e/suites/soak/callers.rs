@@ -11,6 +11,7 @@ use testkit::{eventually, metric_sum};
 
 use crate::{
     deployment::{CLIENTS, DENIED, IDLE_CONTAINER, LIVE_KEYS, NODES, UNMESHED},
+    faults::FaultKind,
     sidecars::fetch_metrics,
     timeline::{Timeline, now},
 };
@@ -18,7 +19,7 @@ use crate::{
 const STRANGER_PARTS: &[&str] = &["web", "s3", "db"];
 const CLIENT_PARTS: &[&str] = &["web", "s3", "db", "kv", "slow", "cold", "sessions", "idle"];
 /// The longest time without a recorded call. It allows for several timeouts in a row.
-const MAX_SILENCE: Duration = Duration::from_secs(120);
+pub(crate) const MAX_SILENCE: Duration = Duration::from_secs(120);
 
 fn pods() -> impl Iterator<Item = &'static str> {
     CLIENTS.into_iter().chain([DENIED, UNMESHED])
@@ -85,7 +86,7 @@ fn check_part(timeline: &mut Timeline, pod: &str, part: &str, records: &[Record<
         match *outcome {
             "ok" => passed += 1,
             "failed" if is_cut_off || part == "db" && timeline.was_database_down(*time) => excused += 1,
-            "throttled" if timeline.was_origin_throttled(*time) => excused += 1,
+            "throttled" if timeline.overlaps(FaultKind::ThrottleOrigin, &(*time..=*time)) => excused += 1,
             "stale" if NODES.iter().any(|node| timeline.was_disconnected(node, *time)) => excused += 1,
             _ => timeline.add_violation(*time, format!("{subject} {outcome}: {detail}")),
         }

@@ -10,6 +10,7 @@ use testkit::manifests::{backends, container, with_injection_enabled};
 use crate::{
     all_parts::{self, Layout, OBJECT_LINES, S3_CURL},
     nodes::BACKEND_ARGS,
+    snapshots,
 };
 
 pub(crate) const POLICY_NAME: &str = "all";
@@ -32,7 +33,7 @@ pub(crate) const MAX_ORIGIN_REQUESTS: usize = 100;
 /// Each client deletes all but this many of its keys.
 pub(crate) const LIVE_KEYS: usize = 10;
 /// Valkey has the default port.
-const STORE_REDIS_PORT: u16 = 6380;
+pub(crate) const STORE_REDIS_PORT: u16 = 6380;
 /// Restarts Valkey without the kubelet's growing backoff.
 const DATABASE_SCRIPT: &str =
     "trap exit TERM; while :; do valkey-server --save '' --protected-mode no & wait; sleep 3; done";
@@ -46,7 +47,8 @@ pub(crate) async fn deploy(ns: &Namespace) -> Result<()> {
     idle["metadata"]["name"] = json!(IDLE_SERVER);
     idle["spec"]["selector"] = json!({"app": IDLE_SERVER});
     ns.apply(&[web, minio, db, idle]).await?;
-    ns.apply(&[policy(0)]).await?;
+    snapshots::deploy_bucket(ns).await?;
+    ns.apply(&[policy(ns, 0)]).await?;
     ns.apply(&servers()).await?;
     for node in NODES {
         ns.wait_for_rollout(&format!("web-{node}")).await?;
@@ -74,13 +76,16 @@ pub(crate) async fn deploy(ns: &Namespace) -> Result<()> {
 }
 
 /// Returns the policy. Consecutive revisions differ in their listeners and rules, but admit the same calls.
-pub(crate) fn policy(revision: i64) -> Value {
+pub(crate) fn policy(ns: &Namespace, revision: i64) -> Value {
     let is_edited = revision % 2 == 1;
     let mut rule = json!({"to": ["server"], "from": ["./client"]});
     if is_edited {
         rule["ports"] = json!([6379, 8080, 9000]);
     }
-    let mut policy = Layout::OnePolicy.policies(Some(json!({"mode": "Strict", "allow": [rule]}))).remove(0);
+    let mesh = json!({"mode": "Strict", "allow": [rule], "exclude": [snapshots::BUCKET_SERVER]});
+    let mut policy = Layout::OnePolicy.policies(Some(mesh)).remove(0);
+    policy["spec"]["http"][0]["hedging"] = json!({});
+    policy["spec"]["kv"]["snapshotBucket"] = snapshots::settings(ns);
     policy["spec"]["kv"]["redis"] = json!({"port": STORE_REDIS_PORT});
     // The cache fills during the warm-up, and then has to evict.
     policy["spec"]["http"][1]["cache"] = json!({"local": {"capacity": "128Mi"}});
@@ -93,8 +98,8 @@ pub(crate) fn policy(revision: i64) -> Value {
 }
 
 /// Returns a version of the policy that applies only to the pods that pin it, and shares the store.
-pub(crate) fn pinned_policy(name: &str, revision: i64) -> Value {
-    let mut policy = policy(revision);
+pub(crate) fn pinned_policy(ns: &Namespace, name: &str, revision: i64) -> Value {
+    let mut policy = policy(ns, revision);
     policy["metadata"]["name"] = json!(name);
     policy["spec"]["podSelector"] = json!({"matchLabels": {"sidecar-policy": "pinned-only"}});
     policy["spec"]["kv"]["name"] = json!(POLICY_NAME);
@@ -123,7 +128,8 @@ fn servers() -> Vec<Value> {
         }
     }
     for node in NODES {
-        let mut web = backends(&format!("web-{node}"), 1, BACKEND_ARGS).swap_remove(0);
+        let arguments = [BACKEND_ARGS, &["--stall-one-in", "50"]].concat();
+        let mut web = backends(&format!("web-{node}"), 1, &arguments).swap_remove(0);
         let template = &mut web["spec"]["template"];
         template["metadata"]["labels"]["service"] = json!("web");
         template["spec"]["containers"][0]["readinessProbe"]["timeoutSeconds"] = json!(10);
@@ -144,7 +150,7 @@ fn caller(name: &str, account: &str, node: &str, role: &str) -> Value {
     pod
 }
 
-fn place(pod: &mut Value, account: &str, node: &str) {
+pub(crate) fn place(pod: &mut Value, account: &str, node: &str) {
     pod["spec"]["serviceAccountName"] = json!(account);
     pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
 }

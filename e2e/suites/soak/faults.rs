@@ -159,7 +159,7 @@ async fn kill_container(ns: &Namespace, deployment: &str, container: &str) -> Re
 async fn edit_policy(ns: &Namespace) -> Result<()> {
     // Generations start at 1 and revisions at 0, so this is the next revision.
     let generation = ns.api::<SidecarPolicy>().get(POLICY_NAME).await?.metadata.generation;
-    ns.apply(&[policy(generation.context("the policy has no generation")?)]).await?;
+    ns.apply(&[policy(ns, generation.context("the policy has no generation")?)]).await?;
     eventually(CONVERGENCE_TIMEOUT, "every sidecar runs the edited policy", async || {
         ns.wait_for_condition(POLICY_NAME, conditions::PROGRAMMED, "True").await.map(|_| Some(()))
     })
@@ -177,7 +177,7 @@ async fn release_policy(ns: &Namespace, server: &str) -> Result<()> {
     let name = format!("{server}-v{revision}");
     let pin = json!({"spec": {"template": {"metadata": {"annotations": {annotations::POLICY: name}}}}});
     deployments.patch(server, &PatchParams::default(), &Patch::Merge(pin)).await?;
-    ns.apply(&[pinned_policy(&name, revision)]).await?;
+    ns.apply(&[pinned_policy(ns, &name, revision)]).await?;
     if let Some(previous) = previous {
         ns.api::<SidecarPolicy>().delete(&previous, &DeleteParams::default()).await?;
     }

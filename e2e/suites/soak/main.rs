@@ -9,10 +9,12 @@ mod all_parts;
 mod callers;
 mod deployment;
 mod faults;
+mod histories;
 #[allow(dead_code, reason = "the soak has its own clients")]
 #[path = "../multi-node/support.rs"]
 mod nodes;
 mod sidecars;
+mod snapshots;
 mod timeline;
 
 use std::{
@@ -25,6 +27,7 @@ use e2e::{Namespace, with_operator_values};
 
 use crate::{
     faults::{Fault, FaultKind},
+    histories::Histories,
     sidecars::UsageHistory,
     timeline::{Timeline, now},
 };
@@ -56,6 +59,7 @@ fn read_number(name: &str) -> Result<Option<u64>> {
 
 async fn soak(ns: &Namespace, duration: Duration, seed: u64) -> Result<()> {
     callers::start(ns).await?;
+    let histories = Histories::start(seed)?;
     let started_at = Instant::now();
     let mut timeline = Timeline::new();
     let mut usage = UsageHistory::default();
@@ -73,8 +77,11 @@ async fn soak(ns: &Namespace, duration: Duration, seed: u64) -> Result<()> {
         timeline.add_fault(fault, start..=now());
         timeline.check("recovery", result);
     }
+    let checked = histories.stop_and_check(&mut timeline).await;
+    timeline.check("histories", checked);
     callers::stop_and_check(ns, &mut timeline).await;
     sidecars::check_final_state(ns, &mut timeline).await;
     usage.check_level(&mut timeline);
+    timeline.check("snapshots", snapshots::check_restore(ns).await);
     timeline.into_result()
 }

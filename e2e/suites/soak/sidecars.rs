@@ -72,7 +72,7 @@ pub(crate) async fn check_final_state(ns: &Namespace, timeline: &mut Timeline) {
         timeline.check(pod, ensure_never_restarted(ns, pod).await);
     }
     for pod in CLIENTS {
-        timeline.check(pod, ensure_cache_was_used(ns, pod).await);
+        timeline.check(pod, ensure_features_were_used(ns, pod).await);
     }
 }
 
@@ -82,10 +82,14 @@ async fn ensure_never_restarted(ns: &Namespace, pod: &str) -> Result<()> {
     Ok(())
 }
 
-async fn ensure_cache_was_used(ns: &Namespace, pod: &str) -> Result<()> {
+async fn ensure_features_were_used(ns: &Namespace, pod: &str) -> Result<()> {
     let page = fetch_metrics(ns, pod).await?;
     let hits = metric_sum(&page, r#"sidecar_http_cache_requests_total{listener="minio",result="Hit""#);
     ensure!(hits > 0.0, "no read came from the cache");
+    let [hedges, wins] = ["hedges", "hedge_wins"]
+        .map(|name| metric_sum(&page, &format!(r#"sidecar_http_{name}_total{{listener="web""#)));
+    println!("{pod}: {wins} of {hedges} hedges won");
+    ensure!(wins > 0.0, "no hedge has won");
     Ok(())
 }
 

@@ -56,11 +56,12 @@ impl Timeline {
             .any(|(fault, period)| fault.kind == FaultKind::KillDatabase && period.contains(&time))
     }
 
-    /// A paused reader reports its result late, but within the timeout.
-    pub(crate) fn was_origin_throttled(&self, time: u64) -> bool {
+    /// Returns `true` if `times` overlap a fault of this kind, or the calls that started during one.
+    pub(crate) fn overlaps(&self, kind: FaultKind, times: &RangeInclusive<u64>) -> bool {
         self.faults.iter().any(|(fault, period)| {
-            fault.kind == FaultKind::ThrottleOrigin
-                && (*period.start()..=period.end() + CALL_TIMEOUT_SECONDS).contains(&time)
+            fault.kind == kind
+                && period.start() <= times.end()
+                && *times.start() <= period.end() + CALL_TIMEOUT_SECONDS
         })
     }
 
