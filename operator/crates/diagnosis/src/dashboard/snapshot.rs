@@ -1,5 +1,7 @@
 //! The data that the page receives for a namespace.
 
+use std::collections::BTreeSet;
+
 use crds::policy::CapturedName;
 use k8s_openapi::jiff::Timestamp;
 use serde::Serialize;
@@ -44,6 +46,12 @@ impl Snapshot {
         problems: &[Problem],
     ) -> Self {
         let graph = Graph::build(namespace, survey, edges, metrics);
+        let policies = survey.policies.get(namespace).into_iter().flatten();
+        let listeners = policies.flat_map(|policy| policy.spec.capturing_listeners());
+        let captured = BTreeSet::from_iter(listeners.filter_map(|listener| match listener.name {
+            CapturedName::Service(service) => Some(service.name.as_str()),
+            CapturedName::Hostname(..) => None,
+        }));
         let problems = problems.iter().filter(|problem| problem.affects_namespace(namespace));
         let problems = problems.map(|problem| {
             let mut problem = problem.clone();
@@ -52,10 +60,8 @@ impl Snapshot {
                     .caller
                     .map(|caller| caller.trim_start_matches(&format!("{namespace}/")).to_owned());
             }
-            let policies = survey.policies.get(namespace).into_iter().flatten();
-            let is_captured = policies.flat_map(|policy| policy.spec.capturing_listeners()).any(|listener| {
-                matches!(listener.name, CapturedName::Service(service) if problem.subject == format!("svc/{}", service.name))
-            });
+            let is_captured =
+                problem.subject.strip_prefix("svc/").is_some_and(|name| captured.contains(name));
             PlacedProblem { node: graph.find_node(&problem), is_captured, problem }
         });
         let sampled = survey.pods.iter().filter(|pod| pod.namespace() == namespace && pod.is_sampled());

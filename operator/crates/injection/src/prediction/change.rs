@@ -66,14 +66,12 @@ impl PolicyChange {
         let new = after.iter().filter(|policy| !is_in(&before, policy) || self.is_proposed(policy));
         let touched: Vec<Arc<SidecarPolicy>> = old.chain(new).cloned().collect();
         move |workload| {
+            let (labels, pinned) = (workload.labels(), workload.annotations().remove(annotations::POLICY));
             touched.iter().any(|policy| {
-                let name = policy.name_any();
-                select::selector_matches(&policy.spec.pod_selector, &workload.labels())
-                    || workload.annotations().get(annotations::POLICY) == Some(&name)
-                    || workload
-                        .running
-                        .iter()
-                        .any(|pod| names::is_part_of_combined_policy(&name, &pod.policy))
+                let name = policy.metadata.name.as_deref().unwrap_or_default();
+                select::selector_matches(&policy.spec.pod_selector, &labels)
+                    || pinned.as_deref() == Some(name)
+                    || workload.running.iter().any(|pod| names::is_part_of_combined_policy(name, &pod.policy))
             })
         }
     }
