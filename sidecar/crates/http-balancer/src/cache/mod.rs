@@ -93,7 +93,7 @@ use super::{
 const MAX_RECENT_WRITES: usize = 4096;
 const MAX_OBJECT_SIZES: usize = 1024;
 /// Limits the pieces and prefetches in flight, each of which holds a connection and its buffers.
-const MAX_ADDED_REQUESTS: usize = 32;
+const MAX_ADDED_REQUESTS: usize = 64;
 
 /// A listener's cache.
 pub(super) struct HttpCacheLayer {
