@@ -183,7 +183,13 @@ async fn release_policy(ns: &Namespace, server: &str) -> Result<()> {
     }
     let pod = server_pod(ns, server).await?;
     let applied = pod.annotations().get(annotations::INJECTED_POLICY);
-    ensure!(applied == Some(&name), "{} has the policy {applied:?} instead of {name}", pod.name_any());
+    // The pod stays in the mesh that selects it.
+    let expected = format!("{name}+{POLICY_NAME}");
+    ensure!(
+        applied == Some(&expected),
+        "{} has the policy {applied:?} instead of {expected}",
+        pod.name_any()
+    );
     Ok(())
 }
 
