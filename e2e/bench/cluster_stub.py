@@ -31,12 +31,13 @@ def running_pod(deployment: Object, number: int) -> Object:
     sidecar = {"name": "sidecar", "env": [{"name": "SIDECAR_MESH_PORTS", "value": f"{PORT}={name}:80"}]}
     containers = [*deployment["spec"]["template"]["spec"]["containers"], sidecar]
     address = f"127.1.{number // 250}.{number % 250 + 1}"
+    ready = {"type": "Ready", "status": "True"}
     return {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {**metadata, "ownerReferences": [owner]},
         "spec": {"serviceAccountName": name, "containers": containers},
-        "status": {"phase": "Running", "podIPs": [{"ip": address}], "conditions": [{"type": "Ready", "status": "True"}]},
+        "status": {"phase": "Running", "podIPs": [{"ip": address}], "conditions": [ready]},
     }
 
 
