@@ -1,7 +1,6 @@
 //! Tests the `sidecar conf` and `sidecar kv status` commands against a real store.
 
 use std::{
-    collections::BTreeMap,
     io::Write,
     process::{Command, Stdio},
     time::Duration,
@@ -170,16 +169,10 @@ async fn export_and_import_keep_databases_and_binary_keys() {
 #[tokio::test]
 async fn import_from_pipe_keeps_last_line_of_each_key() {
     let store = TestStore::start();
-    let mut random = fastrand::Rng::with_seed(1);
-    let mut expected = BTreeMap::new();
-    let mut text = String::new();
-    for number in 0..1000 {
-        // A long value takes longer to send than the short one after it.
-        let (key, length) =
-            (random.u8(..40) / 8 + (number / 10) as u8, if random.u8(..4) == 0 { 5_000 } else { 1 });
-        text += &format!("{{\"key\":\"{key}\",\"value\":\"{}\"}}\n", "AAAA".repeat(length + number));
-        expected.insert(key.to_string(), 3 * (length + number));
-    }
+    let line = |key: usize, value: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
+    // A long value takes longer to send than the short one after it.
+    let text: String =
+        (0..24).map(|key| line(key, &"AAAA".repeat(100_000)) + &line(key, "bGFzdA==")).collect();
     let mut command = Command::new(sidecar_path());
     command.args(["kv", "import", "--address", &store.address.to_string()]);
     let task = spawn_blocking(move || {
@@ -188,9 +181,10 @@ async fn import_from_pipe_keeps_last_line_of_each_key() {
         child.wait_with_output().unwrap()
     });
     let output = timeout_or_panic(COMMAND_TIMEOUT, "the command to exit", task).await.unwrap();
-    assert_eq!(output.stdout, b"imported 1000 keys\n");
-    for (key, length) in expected {
-        assert_eq!(store.service.store().unwrap().get(&key).await.unwrap().unwrap().len(), length, "{key}");
+    assert_eq!(output.stdout, b"imported 48 keys\n");
+    for key in 0..24 {
+        let value = store.service.store().unwrap().get(&key.to_string()).await.unwrap().unwrap();
+        assert!(*value == *b"last", "key {key} has {} bytes", value.len());
     }
 }
 
