@@ -29,7 +29,7 @@ pub struct Minio {
 impl Minio {
     pub const USER: &str = "sidecar-tests";
     pub const PASSWORD: &str = "not-a-secret-at-all";
-    /// Returns 200 once MinIO is ready.
+    /// Returns 200 once MinIO listens, which can be before it accepts S3 requests.
     pub const HEALTH_PATH: &str = "/minio/health/ready";
 
     /// Starts MinIO in `directory`, after removing any files from an earlier run. Tests cannot clean up at
@@ -70,7 +70,7 @@ impl Minio {
             .envs(env_vars.iter().copied());
         let log = directory.join("log");
         launch(command, &log)?;
-        let ready = || Ok(get(address, Self::HEALTH_PATH).filter(|(status, _)| *status == 200));
+        let ready = || Ok(get(address, "/minio/health/cluster").filter(|(status, _)| *status == 200));
         retry_with_timeout(STARTUP_TIMEOUT, "MinIO is ready", ready)
             .with_context(|| fs::read_to_string(&log).unwrap_or_default())?;
         Ok(Self { address })
