@@ -101,10 +101,10 @@ pub enum LineError {
 pub fn read_records(
     path: &Path,
 ) -> Result<(usize, impl Iterator<Item = Result<Record, ReadError>>), ReadError> {
-    let open = || File::open(path).map_err(|error| ReadError::Open(path.to_owned(), error));
-    let is_stdin = path == "-";
-    let mut input: Box<dyn Read> = if is_stdin { Box::new(io::stdin()) } else { Box::new(open()?) };
-    let is_pipe = is_stdin || !path.is_file();
+    let file = (path != "-").then(|| File::open(path)).transpose();
+    let mut file = file.map_err(|error| ReadError::Open(path.to_owned(), error))?;
+    let input: Box<dyn Read> = if let Some(file) = &file { Box::new(file) } else { Box::new(io::stdin()) };
+    let is_pipe = file.is_none() || !path.is_file();
     let mut copy = BufWriter::new(tempfile::spooled_tempfile(MAX_BUFFERED_BYTES));
     let mut count = 0;
     for record in parse_lines(input) {
@@ -115,7 +115,11 @@ pub fn read_records(
         count += 1;
     }
     copy.rewind()?;
-    input = if is_pipe { Box::new(copy.into_parts().0) } else { Box::new(open()?) };
+    // By now, the path may name another file.
+    let input: Box<dyn Read> = match file.take_if(|_| !is_pipe) {
+        Some(mut file) => Box::new(file.rewind().map(|()| file)?),
+        None => Box::new(copy.into_parts().0),
+    };
     Ok((count, parse_lines(input)))
 }
 
