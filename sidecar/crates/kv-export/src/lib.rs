@@ -22,6 +22,7 @@ pub const MAX_DATABASE_KEY_BYTES: usize = MAX_KEY_BYTES - 17;
 const MAX_LINE_BYTES: u64 = 2 << 20;
 /// More input from a pipe goes to a temporary file. The export of a full default store needs none.
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
+const MAX_PIPED_GIB: u64 = 4;
 
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
@@ -71,6 +72,12 @@ pub enum ReadError {
     Open(PathBuf, #[source] io::Error),
     #[error("cannot copy the input to a temporary file; import from a file, or set TMPDIR")]
     Copy(#[from] io::Error),
+    #[error(
+        "the input from the pipe exceeds {MAX_PIPED_GIB} GiB; import from a file, which can have any size"
+    )]
+    LongPipe,
+    #[error("it has lost lines; import it again once it is complete")]
+    Truncated,
     #[error("line {0}: {1}; correct the file and retry")]
     Line(usize, LineError),
 }
@@ -106,21 +113,25 @@ pub fn read_records(
     let input: Box<dyn Read> = if let Some(file) = &file { Box::new(file) } else { Box::new(io::stdin()) };
     let is_pipe = file.is_none() || !path.is_file();
     let mut copy = BufWriter::new(tempfile::spooled_tempfile(MAX_BUFFERED_BYTES));
-    let mut count = 0;
-    for record in parse_lines(input) {
-        let record = record?;
-        if is_pipe {
-            record.write_line(&mut copy)?;
-        }
-        count += 1;
-    }
+    let count = if is_pipe {
+        copy_records(input.take((MAX_PIPED_GIB << 30) + 1), &mut copy)?
+    } else {
+        parse_lines(input).try_fold(0, |count, record| record.map(|_| count + 1))?
+    };
     copy.rewind()?;
     // By now, the path may name another file.
     let input: Box<dyn Read> = match file.take_if(|_| !is_pipe) {
         Some(mut file) => Box::new(file.rewind().map(|()| file)?),
         None => Box::new(copy.into_parts().0),
     };
-    Ok((count, parse_lines(input)))
+    Ok((count, parse_lines(input).chain([Err(ReadError::Truncated)]).take(count)))
+}
+
+/// Returns the number of records, unless the input reaches its limit.
+fn copy_records(mut input: io::Take<impl Read>, copy: &mut impl io::Write) -> Result<usize, ReadError> {
+    let count = parse_lines(&mut input)
+        .try_fold(0, |count, record| Ok(record?.write_line(copy).map(|()| count + 1)?));
+    if input.limit() == 0 { Err(ReadError::LongPipe) } else { count }
 }
 
 fn parse_lines(input: impl Read) -> impl Iterator<Item = Result<Record, ReadError>> {
@@ -185,3 +196,6 @@ impl<'de> Deserialize<'de> for Base64 {
         BASE64_STANDARD.decode(String::deserialize(deserializer)?).map(Self).map_err(D::Error::custom)
     }
 }
+
+#[cfg(test)]
+mod tests;
