@@ -145,8 +145,9 @@ pub fn fuzz_header_block(bytes: &[u8]) {
         if !matches!(event, Ok(Some(Event::Head { .. }))) || head.is_too_large() {
             continue;
         }
-        assert!(head.fields().count() <= MAX_FIELDS && head.http1_lines().len() <= MAX_HEADER_LIST_BYTES);
-        let lines: Vec<_> = head.http1_lines().split_inclusive(|byte| *byte == b'\n').collect();
+        assert!(head.fields().count() <= MAX_FIELDS && head.buffer.len() <= MAX_HEADER_LIST_BYTES);
+        let lines = head.buffer.split_inclusive(|byte| *byte == b'\n');
+        let lines: Vec<_> = lines.skip_while(|line| line.starts_with(b":")).collect();
         assert_eq!(lines.len(), head.fields().count());
         for (line, HeaderField { name, value, .. }) in lines.iter().zip(head.fields()) {
             let rest = line.strip_suffix(b"\r\n").unwrap().strip_prefix(name).unwrap();

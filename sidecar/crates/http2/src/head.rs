@@ -38,8 +38,6 @@ pub struct DecodedHead {
     present_pseudo_headers: u8,
     /// The sender marked a pseudo-header as never indexed.
     pub(crate) has_never_indexed_pseudo_header: bool,
-    /// Offset in `buffer` of the first regular header.
-    regular_headers_start: usize,
     /// Index in `fields` of the first `cookie` field, into which all later ones are merged.
     first_cookie_index: Option<usize>,
     /// Cookie values that are not adjacent to the first `cookie` field. [`Self::finish`] merges them into it.
@@ -126,8 +124,7 @@ impl DecodedHead {
         self.buffer.clear();
         self.fields.clear();
         self.unmerged_cookie_values.clear();
-        (self.present_pseudo_headers, self.has_never_indexed_pseudo_header, self.regular_headers_start) =
-            (0, false, 0);
+        (self.present_pseudo_headers, self.has_never_indexed_pseudo_header) = (0, false);
         (self.decoded_field_count, self.content_length) = (0, None);
         self.remaining_discardable_bytes = MAX_DISCARDED_HEADER_BYTES + 2 * block_size;
         (self.is_too_large, self.is_malformed, self.first_cookie_index) = (false, false, None);
@@ -275,7 +272,6 @@ impl DecodedHead {
         if self.has_pseudo_header(pseudo) || !self.fields.is_empty() {
             return self.is_malformed = true;
         }
-        self.regular_headers_start = self.buffer.len();
         self.present_pseudo_headers |= pseudo.bit();
         self.has_never_indexed_pseudo_header |= never_indexed;
         self.pseudo_header_ranges[pseudo as usize] = value.start as u32..value.end as u32;
@@ -378,10 +374,7 @@ impl DecodedHead {
     /// Returns the response status (100 to 999), or 0 if it is missing or invalid.
     pub fn status(&self) -> u16 {
         match self.pseudo_value(PseudoHeader::Status) {
-            [first @ b'1'..=b'9', rest @ ..] if rest.len() == 2 && rest.iter().all(u8::is_ascii_digit) => {
-                rest.iter()
-                    .fold(u16::from(first - b'0'), |status, digit| status * 10 + u16::from(digit - b'0'))
-            }
+            digits @ [b'1'..=b'9', _, _] => parse_decimal(digits).map_or(0, |status| status as u16),
             _ => 0,
         }
     }
@@ -394,10 +387,5 @@ impl DecodedHead {
             value: self.buffer[range.value_start as usize..range.end as usize].trim_ascii(),
             never_indexed: range.never_indexed,
         })
-    }
-
-    /// Returns the regular headers as HTTP/1.1 lines, without the terminating blank line.
-    pub fn http1_lines(&self) -> &[u8] {
-        &self.buffer[self.regular_headers_start..]
     }
 }

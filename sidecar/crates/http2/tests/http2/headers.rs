@@ -19,16 +19,14 @@ fn split_cookies_merge_into_first_field() {
         harness
             .feed(&frame(HEADERS, WITHOUT_BODY, 1, &[GET_BLOCK, &encode_literals(rest)].concat()))
             .unwrap();
-        (format_headers(&harness), String::from_utf8(harness.head.http1_lines().to_vec()).unwrap())
+        format_headers(&harness)
     };
     let a = ("cookie", "a=1");
     let b = ("cookie", "b=22");
     let c = ("cookie", "c");
     let x = ("x-a", "1");
     for fields in [&[x, a, b, c, x][..], &[x, a, x, b, c], &[x, a, b, x, c]] {
-        let (shown, lines) = decode(fields);
-        assert_eq!(shown, ["x-a=1", "cookie=a=1; b=22; c", "x-a=1"]);
-        assert_eq!(lines, "x-a: 1\r\ncookie: a=1; b=22; c\r\nx-a: 1\r\n");
+        assert_eq!(decode(fields), ["x-a=1", "cookie=a=1; b=22; c", "x-a=1"]);
     }
 }
 
