@@ -289,7 +289,13 @@ async fn unknown_zones_are_reported_and_used_until_they_are_known() {
     drop(outdated);
     let members = [near, group.start_member(1, "b", separate())];
     assert_eq!(count_responses(&reader, &members).await, [OBJECTS, 0]);
-    assert_eq!(reader.degradation(), None);
+    // The reader learns the zone from a later read if it is still skipping the restarted member.
+    testkit::with_step_timeout("the problem is gone", async {
+        while reader.degradation().is_some() {
+            assert_eq!(count_responses(&reader, &members).await, [OBJECTS, 0]);
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
