@@ -40,8 +40,8 @@ pub(super) fn check_edges(survey: &MeshSurvey, edges: &[MeshEdge], may_name_acco
     problems
 }
 
-/// Returns `true` for a cache that misses while the mesh denies a caching pod of its namespace. To a reader, a
-/// member that is kept from the origin looks like one that is down.
+/// Returns `true` for a reader that finds no members while the mesh denies a caching pod of its namespace. To a
+/// reader, a member that is kept from the origin looks like one that is down.
 pub(super) fn explains_misses(survey: &MeshSurvey, known: &[Problem], group: &ReportedProblem<'_>) -> bool {
     let has_cache =
         |spec: &SidecarPolicySpec| spec.s3.is_some() || spec.http.iter().any(|http| http.cache.is_some());
@@ -51,6 +51,7 @@ pub(super) fn explains_misses(survey: &MeshSurvey, known: &[Problem], group: &Re
     };
     let mut neighbors = survey.pods.iter().filter(|pod| pod.namespace() == group.pod.namespace());
     group.worst.code == Code::CacheMisses
+        && group.worst.message.contains("no members")
         && neighbors
             .any(|pod| pod.policy.as_ref().is_some_and(|policy| has_cache(&policy.spec)) && is_denied(pod))
 }

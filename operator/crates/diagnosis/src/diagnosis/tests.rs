@@ -414,14 +414,19 @@ fn past_problem_names_its_workloads() {
 }
 
 #[test]
-fn denied_cache_member_explains_misses() {
-    for (denied, expected) in [(0, Code::CacheMisses), (9, Code::CallsDenied)] {
+fn denied_cache_member_explains_only_missing_members() {
+    let no_members = "its group has no members, or none that answers";
+    for (denied, cause, expected) in [
+        (0, no_members, &[Code::CacheMisses][..]),
+        (9, no_members, &[Code::CallsDenied]),
+        (9, "each object is read for the first time", &[Code::CallsDenied, Code::CacheMisses]),
+    ] {
         let mut survey = shop(&[outbound("cart", json!({"denied": denied, "outcomes": {"denied": denied}}))]);
         let mut policy = crate::traffic::testing::policy(&json!({}));
         policy["spec"]["s3"] = json!({"region": "a"});
         survey.set_policies("shop", &[std::sync::Arc::new(serde_json::from_value(policy).unwrap())]);
-        report(&mut survey, 1, json!([{"code": "CacheMisses", "subject": "cache s3"}]));
+        report(&mut survey, 1, json!([{"code": "CacheMisses", "subject": "cache s3", "message": cause}]));
         let problems = diagnose(&survey, &merge_edges(&survey), None, NOW.parse().unwrap());
-        assert_eq!(problems.iter().map(|problem| problem.code).collect::<Vec<_>>(), [expected]);
+        assert_eq!(problems.iter().map(|problem| problem.code).collect::<Vec<_>>(), expected);
     }
 }
