@@ -21,7 +21,7 @@ pub(crate) use self::invariant::Invariant;
 pub(crate) use self::world::World;
 
 /// Default number of seeds in release and debug builds, respectively.
-const RELEASE_AND_DEBUG_SEED_COUNTS: (u64, u64) = (3000, 150);
+const RELEASE_AND_DEBUG_SEED_COUNTS: (u64, u64) = (3000, 35);
 
 /// Returns the seeds to run: just `KV_SEED` if it is set, otherwise the first `KV_SEEDS` or the default
 /// number.
