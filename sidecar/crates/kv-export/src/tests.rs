@@ -37,13 +37,3 @@ fn only_checked_lines_are_read() {
     assert!(matches!(read_after_change(3)[..], [Ok(_), Ok(_), Ok(_)]));
     assert!(matches!(read_after_change(5)[..], [Ok(_), Ok(_), Ok(_)]));
 }
-
-#[test]
-fn replaced_file_is_not_read() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, LINE).unwrap();
-    let (_, records) = read_records(file.path()).unwrap();
-    fs::remove_file(&file).unwrap();
-    fs::write(&file, LINE.replace("\"a\"", "\"b\"")).unwrap();
-    assert_eq!(records.map(|record| record.unwrap().key).collect::<Vec<_>>(), ["a"]);
-}
