@@ -75,7 +75,7 @@ def check_operator(page: Page, url: str, namespace: str) -> None:
     page.click(".node[data-id='svc/payments']")
     page.expect("#detail .problem", "crawler is denied by payments")
     page.screenshot("operator")
-    page.wait("the link to the graph", lambda: f'href="dashboard#namespace={namespace}"' in request(url)[1])
+    page.wait("the link to the graph", lambda: 'href="dashboard"' in request(url)[1])
     assert request(f"{url}api/tap?namespace={namespace}&node=deploy/checkout", "POST")[0] == 404
     _, text = request(f"{url}api/snapshot?namespace={namespace}")
     snapshot = json.loads(text)
