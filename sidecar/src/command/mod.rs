@@ -35,7 +35,7 @@ use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 use clap_complete::Shell;
 use crds::names::CONFIG_VERSION;
 use sidecar_auth::oauth2_proxy;
-use sidecar_core::{config::on_new_thread, flags::duration, telemetry::log};
+use sidecar_core::{flags::duration, telemetry::log};
 use sidecar_net::wildcard_address;
 use terminal_output::{stderr, stdout};
 
@@ -227,9 +227,7 @@ impl Cli {
     /// one-line error and returns the exit code as `Err`.
     pub fn from_process_args() -> Result<Self, ExitCode> {
         // The definitions of all commands take about half a megabyte, which this thread would keep.
-        let parsed = on_new_thread(|| Self::parse(std::env::args_os().collect()));
-        sidecar_base::release_free_memory();
-        parsed
+        sidecar_base::on_new_thread(|| Self::parse(std::env::args_os().collect()))
     }
 
     fn parse(mut arguments: Vec<OsString>) -> Result<Self, ExitCode> {

@@ -6,7 +6,7 @@ use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 use crds::admin::{self, RejectedConfiguration};
 use sidecar_core::{
     config::{
-        Problem, RuntimeConfig, load, on_new_thread,
+        Problem, RuntimeConfig, load,
         source::{
             ConfigDocument, ConfigOrigin,
             precedence::{ConfigVersion, FileLag, ReloadDecision, decide_reload},
@@ -81,10 +81,7 @@ impl ConfigSelector {
             self.metrics.record_config_applied(None, failures.is_empty() && self.unknown_fields.is_empty());
             return Ok(None);
         }
-        let loaded = on_new_thread(|| load(&document.bytes, self.admin_address));
-        // Long-lived values would otherwise reuse the parser's pages, and keep all of them resident.
-        sidecar_base::release_free_memory();
-        let loaded = match loaded {
+        let loaded = match sidecar_base::on_new_thread(|| load(&document.bytes, self.admin_address)) {
             Ok(loaded) => loaded,
             Err(rejected) => return self.reject(origin, document, &rejected.problems).map(|()| None),
         };

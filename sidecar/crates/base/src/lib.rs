@@ -1,5 +1,6 @@
 //! Files, time, memory and raw system calls, for all parts of the sidecar.
 
+mod allocator;
 pub mod backoff;
 pub mod clock;
 pub mod disk;
@@ -11,8 +12,4 @@ pub mod ticks;
 pub mod watched_file;
 pub mod weak_map;
 
-/// Releases the free pages of mimalloc, the sidecar's allocator. It otherwise does so only during later
-/// allocations, so an idle process would keep the memory of its last burst of work.
-pub fn release_free_memory() {
-    mimalloc::collect(true);
-}
+pub use allocator::{on_new_thread, release_free_memory};

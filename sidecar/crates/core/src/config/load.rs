@@ -1,13 +1,10 @@
 //! Parses and validates raw configuration bytes into a [`RuntimeConfig`].
 
-use std::{net::SocketAddr, panic, thread};
+use std::net::SocketAddr;
 
 use validation::{ValidatedConfig, Validator};
 
 use super::{InvalidConfig, Problem, RuntimeConfig, unknown_fields::BlockedParts};
-
-/// As large as the stack of a main thread.
-const PARSER_STACK_SIZE: usize = 8 << 20;
 
 /// A validated configuration and the warnings found while loading it.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,15 +30,4 @@ fn load_with(validator: &Validator, bytes: &[u8]) -> Result<ConfigWithWarnings, 
     let ValidatedConfig { config, warnings, unknown_fields } = validator.validate(bytes)?;
     let blocked = BlockedParts::new(&config, unknown_fields);
     Ok(ConfigWithWarnings { config: RuntimeConfig::new(config, blocked), warnings })
-}
-
-/// Runs `work` on a thread of its own if one can be started. The allocator gives each thread separate pages, so
-/// the temporary values of `work` do not leave holes between this thread's long-lived ones.
-pub fn on_new_thread<T: Send>(work: impl Fn() -> T + Sync) -> T {
-    thread::scope(|scope| {
-        match thread::Builder::new().stack_size(PARSER_STACK_SIZE).spawn_scoped(scope, &work) {
-            Ok(thread) => thread.join().unwrap_or_else(|payload| panic::resume_unwind(payload)),
-            Err(_) => work(),
-        }
-    })
 }

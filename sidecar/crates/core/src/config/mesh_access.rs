@@ -12,7 +12,7 @@ use crds::config::{MeshAccess, MeshAllowRule, MeshDefault, MeshMode, PolicyRefer
 use serde::{Deserialize, Serialize};
 use validation::Validator;
 
-use super::{on_new_thread, source::ConfigOrigin};
+use super::source::ConfigOrigin;
 
 /// Far more versions than are written while the kubelet updates a mount.
 const MAX_REPLACED_VERSIONS: usize = 1024;
@@ -53,12 +53,11 @@ pub struct AccessTracker {
 impl AccessVersion {
     /// Reads the rules, even if the rest of the configuration is invalid. Only a valid one can remove the mesh.
     pub fn read(bytes: &[u8], admin: SocketAddr) -> Option<Self> {
-        let parsed = on_new_thread(|| {
+        let parsed = sidecar_base::on_new_thread(|| {
             let validator = Validator::new(admin).with_template_errors_as_warnings();
             validator.validate_mesh_access(bytes).or_else(|| validator.validate(bytes).ok())
         })?;
         // The values are copied so that the parser's memory pages can be released.
-        sidecar_base::release_free_memory();
         let is_in_rules = |path: &str| path.starts_with("mesh.") && !path.starts_with("mesh.services[");
         Some(Self {
             has_unknown_field: parsed.unknown_fields.iter().any(|field| is_in_rules(&field.path)),

@@ -12,7 +12,7 @@ mod validated;
 mod tests;
 
 pub use kv::{KvSocket, KvSocketRole};
-pub use load::{ConfigWithWarnings, load, load_strict, on_new_thread};
+pub use load::{ConfigWithWarnings, load, load_strict};
 pub use mesh_access::{AccessTracker, AccessVersion};
 pub use validated::{MeshEntry, RuntimeConfig, ValidatedListener};
 pub use validation::{
