@@ -10,11 +10,8 @@ use crate::{
 impl Node {
     /// Returns how many peers are known to have this local write, or a newer version of its key.
     pub fn replica_count(&self, version: Version) -> usize {
-        if version.boot_id == self.settings.boot_id {
-            self.replication.replicas(version.timestamp).len()
-        } else {
-            0
-        }
+        let is_local = version.boot_id == self.settings.boot_id;
+        if is_local { self.replication.replicas(version.timestamp).len() } else { 0 }
     }
 
     /// Returns the number of local writes that no peer is known to have.

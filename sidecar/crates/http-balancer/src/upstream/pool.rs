@@ -119,22 +119,30 @@ struct IdleConnection {
 
 /// A connection or HTTP/2 stream to a backend. Dropping it closes it immediately. It is kept in a `Box`,
 /// because each request moves it several times.
+#[derive(derive_ctor::ctor)]
+#[ctor(from_stream)]
 pub(crate) struct UpstreamConnection {
     pub(crate) stream: BufferedStream,
     /// Whether the connection has served a request before, in which case the backend may be about to close
     /// it.
+    #[ctor(default)]
     pub(crate) reused: bool,
     /// Whether it [belongs to one client](super::pinned), so that no other may use it.
+    #[ctor(default)]
     pub(crate) is_pinned: bool,
     /// Whether the backend is about to close the connection. Closing it first would hold a local port in
     /// TIME_WAIT for each request.
+    #[ctor(default)]
     pub(super) expects_close: bool,
     /// Whether the last response was an error for a request with a body, which the backend may not have read.
+    #[ctor(default)]
     pub(super) has_rejected_upload: bool,
     /// Set for an HTTP/1.1 connection in a mesh tunnel.
+    #[ctor(default)]
     lease: Option<TunnelLease>,
     /// Counts this connection toward the backend's open connections. `None` for an HTTP/2 stream, because its
     /// shared connection is counted separately.
+    #[ctor(default)]
     pub(super) open_guard: Option<OpenConnectionGuard<BackendCounters>>,
 }
 
@@ -600,18 +608,6 @@ impl UpstreamConnection {
     /// Wraps a stream that does not belong to any pool.
     pub(crate) fn unpooled(stream: BufferedStream) -> Box<Self> {
         Box::new(Self::from_stream(stream))
-    }
-
-    fn from_stream(stream: BufferedStream) -> Self {
-        Self {
-            stream,
-            reused: false,
-            is_pinned: false,
-            expects_close: false,
-            has_rejected_upload: false,
-            lease: None,
-            open_guard: None,
-        }
     }
 
     /// Wraps an HTTP/2 stream. `reused` tells whether its connection has served requests before.
