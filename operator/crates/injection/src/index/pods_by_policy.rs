@@ -1,6 +1,7 @@
 //! Groups the pods of a namespace by the policy that matches them and by the policy they were injected with.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeSet, HashMap},
     sync::Arc,
 };
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use super::{effective::PolicyRevisions, intern::MetadataMap, objects::PodInfo};
 use crate::{
     index::PolicyList,
-    inject::select::{choose_policy, selector_matches},
+    inject::select::{candidates, choose_policy, selector_matches},
 };
 
 /// The pods of one namespace, grouped by policy name.
@@ -45,7 +46,7 @@ impl PodsByPolicy {
     }
 
     /// Records which policies lose the pods that `matcher` has seen. Returns all policies that select any of them.
-    pub(super) fn record_overlaps<'a>(&mut self, matcher: &PolicyMatcher<'a>) -> BTreeSet<&'a str> {
+    pub(super) fn record_overlaps<'a>(&mut self, matcher: &'a PolicyMatcher<'_>) -> BTreeSet<&'a str> {
         let mut selecting = BTreeSet::new();
         for (policy, winner) in matcher.selections() {
             selecting.insert(policy);
@@ -131,8 +132,10 @@ pub struct PolicyMatcher<'a> {
     namespace: &'a str,
     policies: &'a [Arc<SidecarPolicy>],
     #[ctor(default)]
-    cache: HashMap<MatchKey, Option<String>>,
+    cache: HashMap<MatchKey, (Option<String>, Candidates<'a>)>,
 }
+
+type Candidates<'a> = Cow<'a, [Arc<SidecarPolicy>]>;
 
 /// The inputs to policy matching: a pod's labels and the policy named in its annotation.
 type MatchKey = (MetadataMap, Option<String>);
@@ -145,17 +148,18 @@ impl<'a> PolicyMatcher<'a> {
         }
         let match_key = (pod.labels.clone(), pod.annotations.get(annotations::POLICY).cloned());
         let choose = || {
-            let policy = choose_policy(self.policies, self.namespace, &pod.labels, &pod.annotations);
-            policy.ok()?.metadata.name.clone()
+            let candidates = candidates(self.policies, self.namespace, &pod.labels, &pod.annotations);
+            let policy = choose_policy(&candidates, self.namespace, &pod.labels, &pod.annotations);
+            (policy.ok().and_then(|policy| policy.metadata.name.clone()), candidates)
         };
-        self.cache.entry(match_key).or_insert_with(choose).clone()
+        self.cache.entry(match_key).or_insert_with(choose).0.clone()
     }
 
     /// Returns each policy that selects a pod matched so far, with the policy that the pod got.
-    fn selections(&self) -> impl Iterator<Item = (&'a str, &str)> {
-        self.cache.iter().flat_map(|((labels, _), winner)| {
+    fn selections(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.cache.iter().flat_map(|((labels, _), (winner, candidates))| {
             let selecting =
-                self.policies.iter().filter(|policy| selector_matches(&policy.spec.pod_selector, labels));
+                candidates.iter().filter(|policy| selector_matches(&policy.spec.pod_selector, labels));
             selecting.filter_map(|policy| Some((policy.metadata.name.as_deref()?, winner.as_deref()?)))
         })
     }

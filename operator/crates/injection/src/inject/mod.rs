@@ -367,8 +367,9 @@ fn inject_opted_in_pod(
         return Ok(requirements::record(decision, pod, &unmet));
     }
     conflict::check_reserved_names(pod)?;
-    let policy = select::choose_policy(policies, namespace, &pod.labels(), &annotations)?;
-    guards::check(policies, &policy, namespace, &pod.labels(), &annotations)?;
+    let candidates = &select::candidates(policies, namespace, &pod.labels(), &annotations);
+    let policy = select::choose_policy(candidates, namespace, &pod.labels(), &annotations)?;
+    guards::check(candidates, &policy, namespace, &pod.labels(), &annotations)?;
     conflict::check_config_volume(pod, &policy)?;
     conflict::check_kv_group_label(pod, &policy)?;
     files::check_mounts(pod, &policy)?;
@@ -390,7 +391,7 @@ fn inject_opted_in_pod(
                 .to_owned(),
         );
     }
-    warnings.extend(select::selection_warnings(policies, &policy, namespace, &pod.labels(), &annotations));
+    warnings.extend(select::selection_warnings(candidates, &policy, namespace, &pod.labels(), &annotations));
     if template.placement == SidecarPlacement::Native && !platform.supports_native_sidecars {
         warnings.push(
             "mode Native: the pod will not start on nodes older than 1.29; do not schedule it there"

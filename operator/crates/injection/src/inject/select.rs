@@ -2,7 +2,7 @@
 //! matching policies are ordered by priority, then age, then name. Policies that set `combine` rank last and
 //! are merged into the winner. So is the mesh of every policy that selects the pod.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use crds::{
     names::{self, annotations},
@@ -30,6 +30,24 @@ const MAX_SEARCHED_POLICIES: usize = 12;
 /// spaces, so it cannot collide with a real annotation.
 const UNREADABLE_MARKER: &str = "unreadable by this release";
 
+/// Narrows `policies` to those that select the pod, so that each selector is evaluated once. Keeps all if the pod names
+/// its policy or none selects it.
+pub(crate) fn candidates<'a>(
+    policies: &'a [Arc<SidecarPolicy>],
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+    annotations: &BTreeMap<String, String>,
+) -> Cow<'a, [Arc<SidecarPolicy>]> {
+    let is_pinned = annotations.contains_key(annotations::POLICY);
+    let selecting = policies.iter().filter(|policy| !is_pinned && selects(policy, namespace, labels));
+    let selecting = selecting.cloned().collect_vec();
+    if selecting.is_empty() { policies.into() } else { selecting.into() }
+}
+
+fn selects(policy: &SidecarPolicy, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
+    selector_matches(&policy.spec.pod_selector, labels) && is_visible(policy, namespace)
+}
+
 /// Selects a pod's policy from those in `namespace` and the cluster-scoped ones. If the pod names a policy in
 /// its annotation, that policy is used regardless of its selector.
 pub fn choose_policy(
@@ -40,31 +58,21 @@ pub fn choose_policy(
 ) -> Result<Arc<SidecarPolicy>, InjectError> {
     let readable = || readable_policies(policies, namespace);
     if let Some(name) = annotations.get(annotations::POLICY) {
-        return match find_readable_policy(policies, namespace, name) {
-            Some(policy) => merge_combining_policies(policy, policies, namespace, labels),
-            None => {
-                let existing = readable().map(|policy| policy.name_any()).sorted().collect();
-                Err(InjectError::MissingPolicy {
-                    namespace: namespace.to_owned(),
-                    name: name.clone(),
-                    existing,
-                })
-            }
-        };
+        if let Some(policy) = find_readable_policy(policies, namespace, name) {
+            return merge_combining_policies(policy, policies, namespace, labels);
+        }
+        let existing = readable().map(|policy| policy.name_any()).sorted().collect();
+        return Err(InjectError::MissingPolicy { namespace: namespace.into(), name: name.clone(), existing });
     }
-    let selecting = policies.iter().filter(|policy| {
-        selector_matches(&policy.spec.pod_selector, labels) && is_visible(policy, namespace)
-    });
+    let selecting = policies.iter().filter(|policy| selects(policy, namespace, labels));
     let ranked =
         selecting.sorted_by_cached_key(|policy| (policy.spec.combine, precedence_key(policy))).collect_vec();
     if let Some(main) = choose_main_policy(&ranked) {
         return merge_combining_policies(main, policies, namespace, labels);
     }
-    let mut reasons: Vec<(String, String)> = readable()
-        .filter_map(|policy| Some((policy.name_any(), mismatch_reason(&policy.spec.pod_selector, labels)?)))
-        .collect();
-    reasons.sort();
-    Err(InjectError::NoMatchingPolicy { namespace: namespace.to_owned(), reasons })
+    let reasons = readable()
+        .filter_map(|policy| Some((policy.name_any(), mismatch_reason(&policy.spec.pod_selector, labels)?)));
+    Err(InjectError::NoMatchingPolicy { namespace: namespace.into(), reasons: reasons.sorted().collect() })
 }
 
 /// Returns the main policy among the `ranked` ones. One that has only a mesh does not hide the next.
@@ -111,12 +119,8 @@ pub(crate) fn all_select_identically(before: &[Arc<SidecarPolicy>], after: &[Arc
 
 /// Returns `true` if both are the same policy object with the same selector and precedence.
 pub(crate) fn selects_identically(one: &SidecarPolicy, other: &SidecarPolicy) -> bool {
-    let identity = |policy: &SidecarPolicy| {
-        let metadata = &policy.metadata;
-        (metadata.uid.clone(), metadata.namespace.clone(), metadata.name.clone())
-    };
-    let spec = &one.spec;
-    let other_spec = &other.spec;
+    let identity = |policy: &SidecarPolicy| (policy.uid(), policy.namespace(), policy.name_any());
+    let (spec, other_spec) = (&one.spec, &other.spec);
     (&spec.pod_selector, spec.priority, spec.combine, is_unreadable(one))
         == (&other_spec.pod_selector, other_spec.priority, other_spec.combine, is_unreadable(other))
         && spec.mesh.is_some() == other_spec.mesh.is_some()
@@ -163,18 +167,13 @@ fn find_readable_policy<'a>(
     namespace: &str,
     name: &str,
 ) -> Option<&'a Arc<SidecarPolicy>> {
-    policies.iter().find(|policy| {
-        policy.metadata.name.as_deref() == Some(name)
-            && is_visible(policy, namespace)
-            && !is_unreadable(policy)
-    })
+    let mut named = policies.iter().filter(|policy| policy.metadata.name.as_deref() == Some(name));
+    named.find(|policy| is_visible(policy, namespace) && !is_unreadable(policy))
 }
 
 /// Returns `true` if the policy applies to the pod whichever its main policy is.
 fn is_addition(policy: &SidecarPolicy, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
-    (policy.spec.combine || policy.spec.mesh.is_some())
-        && selector_matches(&policy.spec.pod_selector, labels)
-        && is_visible(policy, namespace)
+    (policy.spec.combine || policy.spec.mesh.is_some()) && selects(policy, namespace, labels)
 }
 
 /// Merges all matching policies that set `combine` or have a mesh into `main`. Fails if this release cannot
@@ -233,11 +232,9 @@ pub(super) fn lacks_mesh(
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> bool {
-    policies.iter().any(|policy| {
-        policy.spec.mesh.is_some()
-            && is_addition(policy, namespace, labels)
-            && !names::is_part_of_combined_policy(&policy.name_any(), recorded)
-    })
+    let meshes = policies.iter().filter(|policy| policy.spec.mesh.is_some());
+    let mut selecting = meshes.filter(|policy| selects(policy, namespace, labels));
+    selecting.any(|policy| !names::is_part_of_combined_policy(&policy.name_any(), recorded))
 }
 
 /// Returns the policies that select the pod, and that no user has set aside for it with a pin, a priority or a
@@ -252,9 +249,7 @@ pub(super) fn intended_policies<'a>(
     let rank = |policy: &SidecarPolicy| (is_cluster_scoped(policy), policy.spec.priority);
     let tie = (!annotations.contains_key(annotations::POLICY)).then(|| rank(selected));
     policies.iter().filter(move |policy| {
-        (policy.spec.combine || tie == Some(rank(policy)))
-            && selector_matches(&policy.spec.pod_selector, labels)
-            && is_visible(policy, namespace)
+        (policy.spec.combine || tie == Some(rank(policy))) && selects(policy, namespace, labels)
     })
 }
 
