@@ -41,6 +41,7 @@ def running(command: list[str], ready_url: str, environment: dict[str, str] | No
 
 
 def responds(url: str) -> bool:
-    with contextlib.suppress(OSError), urllib.request.urlopen(url, timeout=START_TIMEOUT_SECONDS):
+    # `urlopen` keeps the trusted certificates of its first call, and so would ignore a new SSL_CERT_FILE.
+    with contextlib.suppress(OSError), urllib.request.build_opener().open(url, timeout=START_TIMEOUT_SECONDS):
         return True
     return False
