@@ -9,8 +9,8 @@ metadata:
 spec:
   type: Java
   mode: cluster
-  sparkVersion: 4.0.1
-  image: registry.example.com/spark-s3a:4.0.1
+  sparkVersion: 4.1.4
+  image: registry.example.com/spark-s3a:4.1.4
   mainClass: WordCount
   mainApplicationFile: local:///opt/spark/wordcount.jar
   arguments: ["s3a://texts/in", "s3a://texts/out", "1"]

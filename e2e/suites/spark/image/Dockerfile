@@ -1,5 +1,5 @@
 # Spark with S3A, Iceberg, Delta Lake, the tests' jobs and the Spark operator. ../build prepares the files, because the
-# test cluster cannot pull images. With a registry, use FROM apache/spark:4.0.1 and add that script's ARTIFACTS to
+# test cluster cannot pull images. With a registry, use FROM apache/spark:4.1.4 and add that script's ARTIFACTS to
 # /opt/spark/jars.
 FROM scratch AS spark
 COPY rootfs /
