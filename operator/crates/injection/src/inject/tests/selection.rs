@@ -3,10 +3,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crds::policy::SidecarPolicy;
+use proptest::{collection, option, prelude::*, sample::select};
 use serde_json::{Value, json};
 
 use super::{
-    super::{InjectError, select::choose_policy},
+    super::{
+        InjectError, guards,
+        select::{candidates, choose_policy, selection_warnings},
+    },
     NATIVE, decide, denial_message, inject_pod, pod, policy,
 };
 use crate::inject::InjectDecision;
@@ -252,4 +256,43 @@ fn warns_about_excess_combine_policy() {
     );
     let combined = selected_name(&policies, &[], None).unwrap();
     assert!(combined.ends_with("+add-7+add-8"), "{combined}");
+}
+
+fn any_labels() -> impl Strategy<Value = BTreeMap<String, String>> {
+    collection::btree_map("[ab]", "[xy]", 0..3)
+}
+
+fn any_spec() -> impl Strategy<Value = Value> {
+    let listener = json!({"name": "in", "address": "0.0.0.0", "port": 8443, "backends": [{"addresses": ["127.0.0.1:80"]}]});
+    let mut guarded = listener.clone();
+    guarded["tls"] = json!({"identity": {"accounts": ["shop/web"]}});
+    let features =
+        vec![json!({}), json!({"mesh": {}}), json!({"tcp": [listener]}), json!({"tcp": [guarded]})];
+    (select(features), any_labels(), 0..2, any::<bool>()).prop_map(|(mut spec, labels, priority, combine)| {
+        spec["podSelector"] = json!({"matchLabels": labels});
+        spec["priority"] = json!(priority);
+        spec["combine"] = json!(combine);
+        spec
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn candidates_give_the_same_result_as_all_policies(
+        specs in collection::btree_map("(cluster/)?[a-d]", any_spec(), 0..7),
+        labels in any_labels(),
+        pin in option::weighted(0.2, "[a-d]"),
+    ) {
+        let all: Vec<_> = specs.into_iter().map(|(name, spec)| policy(&name, spec)).collect();
+        let annotations = BTreeMap::from_iter(pin.map(|name| ("sidecar.io/policy".to_owned(), name)));
+        let result = |policies: &[Arc<SidecarPolicy>]| {
+            let chosen = choose_policy(policies, "analytics", &labels, &annotations)?;
+            let guard = guards::check(policies, &chosen, "analytics", &labels, &annotations);
+            let warnings = selection_warnings(policies, &chosen, "analytics", &labels, &annotations);
+            Ok::<_, InjectError>((json!(*chosen), guard, warnings))
+        };
+        prop_assert_eq!(result(&candidates(&all, "analytics", &labels, &annotations)), result(&all));
+    }
 }
