@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use crds::{mesh::MeshCapture, settings::MeshDefault};
 use operator_diagnosis::traffic::{MeshSurvey, SurveyedPod, describe_protocol_conflicts};
 
-use super::pods::group_by_problem;
+use super::pods::{format_workloads, group_by_problem};
 use crate::{
     finding::{Finding, Severity},
     output::format_names,
@@ -31,7 +31,7 @@ fn describe_lost_address(pods: &[&SurveyedPod]) -> Option<String> {
         "in {}, meshed calls seem to come from the pod's own address, so a rule that trusts it, such as \
          PostgreSQL's samehost, admits every meshed caller: remove such rules, or recreate the pods with \
          capture: Redirect, which needs NET_ADMIN or the node agent",
-        format_names(affected.map(|pod| &pod.workload.name))?
+        format_workloads(affected.map(|pod| &pod.workload.name))?
     ))
 }
 
@@ -43,7 +43,7 @@ fn describe_unknown_zone(survey: &MeshSurvey, namespace: &str, pods: &[&Surveyed
     Some(format!(
         "calls from {} ignore the zone preference of Service {}, because the pods have no label {ZONE_LABEL}: \
          set it in per-zone pod templates, or use Kubernetes 1.35 or newer, which copies it from the node",
-        format_names(callers.map(|pod| &pod.workload.name))?,
+        format_workloads(callers.map(|pod| &pod.workload.name))?,
         format_names(services)?
     ))
 }

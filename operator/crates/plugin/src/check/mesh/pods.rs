@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use kube::{Client, api::ListParams};
 use operator_diagnosis::{
     listing::scoped_api,
@@ -84,13 +85,19 @@ pub(super) fn group_by_problem<T: Ord>(
     pods: &[&SurveyedPod],
     find: impl Fn(&SurveyedPod) -> Vec<T>,
 ) -> impl Iterator<Item = (T, String)> {
-    let mut names = BTreeMap::<T, Vec<&str>>::new();
+    let mut names = BTreeMap::<T, Vec<&String>>::new();
     for pod in pods {
         for problem in find(pod) {
-            names.entry(problem).or_default().push(pod.workload.name.trim_start_matches("pod/"));
+            names.entry(problem).or_default().push(&pod.workload.name);
         }
     }
-    names.into_iter().filter_map(|(problem, names)| Some((problem, format_names(names)?)))
+    names.into_iter().filter_map(|(problem, names)| Some((problem, format_workloads(names)?)))
+}
+
+/// Lists each workload once, although one that runs as `deploy/web` may also be in the manifests as `Deployment web`.
+pub(super) fn format_workloads<'a>(names: impl IntoIterator<Item = &'a String>) -> Option<String> {
+    let key = |name: &&'a String| (name.get(..1).map(str::to_lowercase), name.rsplit([' ', '/']).next());
+    format_names(names.into_iter().unique_by(key).map(|name| name.trim_start_matches("pod/")))
 }
 
 /// Names the first of `pods` and counts the others, as in "web-0 and 2 more".

@@ -242,3 +242,16 @@ async fn unreadable_webhooks_are_unknown_in_strict_mode() {
         assert_findings(&api_server.check(&survey, &[&survey.pods[0]]).await, expected);
     }
 }
+
+#[test]
+fn names_a_workload_once_if_it_runs_and_is_in_the_manifests() {
+    let mut survey = survey("HostsFile", &json!({}), &[]);
+    for name in ["Deployment web", "StatefulSet web", "Deployment api"] {
+        let mut proposed = pod("web", "default");
+        proposed.workload.name = name.to_owned();
+        survey.pods.push(proposed);
+    }
+    let pods: Vec<_> = survey.pods.iter().collect();
+    let expected = "in Deployment api, StatefulSet web, deploy/web, meshed calls seem";
+    assert_findings(&check_coverage(&survey, "shop", &pods), &[expected]);
+}
