@@ -273,6 +273,10 @@ pub struct CheckArgs {
     #[arg(long, value_name = "EFFECT", value_delimiter = ',', requires = "files")]
     pub allow: Vec<AllowedEffect>,
 
+    /// Assume that the node agent is installed, as when there is no cluster to ask
+    #[arg(long, requires = "files")]
+    pub node_agent: bool,
+
     /// Check policies and pods in all namespaces; this is the default without --namespace
     #[arg(short = 'A', long, conflicts_with = "files")]
     pub all_namespaces: bool,

@@ -135,7 +135,8 @@ pub async fn check(args: &CheckArgs, flags: &ConnectionArgs, out: impl Write) ->
     let context_flags = flags.context_flags();
     let mut problems = Vec::new();
     let mut past_problems = Vec::new();
-    let files = FileCheck { files: &args.files, previous: &args.previous, allowed: &args.allow };
+    let CheckArgs { files, previous, allow: allowed, node_agent, .. } = args;
+    let files = FileCheck { files, previous, allowed, has_node_agent: *node_agent };
     let (mut findings, workloads) = match client.filter(|_| args.files.is_empty()) {
         Some(client) => {
             let only_namespace = flags.namespace().filter(|_| !args.all_namespaces);

@@ -37,6 +37,7 @@ pub(super) struct FileCheck<'a> {
     pub(super) files: &'a [PathBuf],
     pub(super) previous: &'a [PathBuf],
     pub(super) allowed: &'a [AllowedEffect],
+    pub(super) has_node_agent: bool,
 }
 
 #[derive(Serialize)]
@@ -69,6 +70,7 @@ impl FileCheck<'_> {
         findings.extend(unreadable.map(|text| Finding::new(Severity::Warning, text)));
 
         let mut inputs = PredictionInputs::for_files(&files, &previous, client, namespace).await;
+        inputs.has_node_agent |= self.has_node_agent;
         let manifests = Manifests { documents: &files.documents, default_namespace: namespace };
         let mut problems = Vec::new();
         let mut effects = BTreeSet::new();
@@ -269,6 +271,32 @@ spec:
     }
 
     #[tokio::test]
+    async fn pod_security_level_in_the_files_decides_about_redirection() {
+        let workload = deployment("app: client", "sidecar.io/inject: 'true'");
+        for (name, level, spec, has_node_agent, is_rejected) in [
+            ("shop", "restricted", "mesh: {}", false, true),
+            ("shop", "baseline", "mesh: {}", false, true),
+            ("shop", "privileged", "mesh: {}", false, false),
+            ("other", "restricted", "mesh: {}", false, false),
+            ("shop", "restricted", "mesh: {}, capture: HostsFile", false, false),
+            ("shop", "restricted", "mesh: {}", true, false),
+        ] {
+            let labels = format!("{}: {level}", names::labels::POD_SECURITY);
+            let namespace = format!(
+                "apiVersion: v1\nkind: Namespace\nmetadata: {{name: {name}, labels: {{{labels}}}}}\n---\n"
+            );
+            let mut file = tempfile::NamedTempFile::new().unwrap();
+            file.write_all((namespace + &s3_policy(spec) + &workload).as_bytes()).unwrap();
+            let check =
+                FileCheck { files: &[file.path().to_owned()], has_node_agent, ..FileCheck::default() };
+            let (findings, _) = check.run(None, "shop").await.unwrap();
+            let error = findings.iter().find(|found| found.severity == Severity::Error);
+            let names_cause = error.map(|found| found.text.contains("forbids NET_ADMIN"));
+            assert_eq!(names_cause, is_rejected.then_some(true), "{name}, {level}, {spec}: {findings:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn s3_needs_an_identity() {
         let workload = deployment("app: client", "sidecar.io/inject: 'true'");
         for (spec, annotation, fails) in [
@@ -358,7 +386,7 @@ spec:
                 file
             });
             let [previous, files] = files.each_ref().map(|file| [file.path().to_owned()]);
-            let check = FileCheck { files: &files, previous: &previous, allowed: &[] };
+            let check = FileCheck { files: &files, previous: &previous, ..FileCheck::default() };
             let (findings, _) = check.run(None, "shop").await.unwrap();
             let is_reported = |found: &Finding| {
                 found.severity == Severity::Error

@@ -241,7 +241,8 @@ pub(crate) async fn predict_decision(
         uid: "",
         services: &services,
     };
-    let settings = InjectSettings { node_agent: services.has_node_agent(), ..InjectSettings::new("", "") };
+    let node_agent = crate::cluster::node_agent::is_installed(client).await;
+    let settings = InjectSettings { node_agent, ..InjectSettings::new("", "") };
     let mut decision = inject::inject(&request, &policies, cluster.platform_for_pod(&request), &settings);
     if namespace_opt_in {
         decision = decision.skip_instead_of_deny_for_namespace_opt_in(pod);

@@ -55,7 +55,7 @@ pub(crate) struct PredictionInputs {
     pub(crate) namespaces: BTreeMap<String, BTreeMap<String, String>>,
     has_cluster: bool,
     pub(crate) has_all_policies: bool,
-    has_node_agent: bool,
+    pub(crate) has_node_agent: bool,
 }
 
 impl PredictionInputs {

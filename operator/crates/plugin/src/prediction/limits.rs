@@ -100,15 +100,9 @@ async fn check_limit_ranges(client: &Client, ranges: Vec<LimitRange>, namespace:
 /// without one.
 pub(crate) fn load_limits_from_manifests(cluster: &mut ClusterInfo, documents: &[Document], namespace: &str) {
     for object in all_objects(documents) {
-        let object_namespace =
-            object.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or(namespace);
         match object.get("kind").and_then(Value::as_str) {
-            Some("ResourceQuota") => {
-                add_quotas(cluster, object_namespace, ResourceQuota::deserialize(object))
-            }
-            Some("LimitRange") => {
-                add_limit_ranges(cluster, object_namespace, LimitRange::deserialize(object))
-            }
+            Some("ResourceQuota") => add_quotas(cluster, namespace, ResourceQuota::deserialize(object)),
+            Some("LimitRange") => add_limit_ranges(cluster, namespace, LimitRange::deserialize(object)),
             Some("Namespace") => {
                 if let Ok(object) = Namespace::deserialize(object)
                     && let Some(ranges) = IdRanges::from_annotations(object.annotations())
@@ -139,37 +133,30 @@ pub(crate) async fn load_limits_from_cluster(
         cluster.set_id_ranges(namespace, Some(ranges));
     }
     match scoped_api::<ResourceQuota>(client, namespace).list(&params).await {
-        Ok(quotas) => {
-            for quota in quotas {
-                add_quotas(cluster, &quota.namespace().unwrap_or_default(), [quota]);
-            }
-        }
+        Ok(quotas) => add_quotas(cluster, "", quotas),
         Err(error) => findings.push(Finding::unknown(&format!("quotas of {scope}"), &error)),
     }
     match scoped_api::<LimitRange>(client, namespace).list(&params).await {
-        Ok(ranges) => {
-            for range in ranges {
-                add_limit_ranges(cluster, &range.namespace().unwrap_or_default(), [range]);
-            }
-        }
+        Ok(ranges) => add_limit_ranges(cluster, "", ranges),
         Err(error) => findings.push(Finding::unknown(&format!("LimitRanges of {scope}"), &error)),
     }
     findings
 }
 
-fn add_quotas(cluster: &mut ClusterInfo, namespace: &str, quotas: impl IntoIterator<Item = ResourceQuota>) {
-    for quota in quotas.into_iter().filter_map(ComputeQuotaInfo::parse) {
-        cluster.add_quota(namespace.to_owned(), Arc::new(quota));
+/// `default` is the namespace of a quota without one.
+fn add_quotas(cluster: &mut ClusterInfo, default: &str, quotas: impl IntoIterator<Item = ResourceQuota>) {
+    for quota in quotas {
+        let namespace = quota.namespace().unwrap_or_else(|| default.to_owned());
+        let Some(quota) = ComputeQuotaInfo::parse(quota) else { continue };
+        cluster.add_quota(namespace, Arc::new(quota));
     }
 }
 
-fn add_limit_ranges(
-    cluster: &mut ClusterInfo,
-    namespace: &str,
-    ranges: impl IntoIterator<Item = LimitRange>,
-) {
-    for range in ranges.into_iter().filter_map(LimitRangeInfo::parse) {
-        cluster.add_limit_range(namespace.to_owned(), range);
+fn add_limit_ranges(cluster: &mut ClusterInfo, default: &str, ranges: impl IntoIterator<Item = LimitRange>) {
+    for range in ranges {
+        let namespace = range.namespace().unwrap_or_else(|| default.to_owned());
+        let Some(range) = LimitRangeInfo::parse(range) else { continue };
+        cluster.add_limit_range(namespace, range);
     }
 }
 

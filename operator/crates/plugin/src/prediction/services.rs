@@ -7,7 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use crds::policy::{CapturedName, SidecarPolicy};
+use crds::{
+    names::labels::POD_SECURITY,
+    policy::{CapturedName, SidecarPolicy},
+};
 use k8s_openapi::api::{
     core::v1::{Namespace, Service},
     discovery::v1::EndpointSlice,
@@ -15,15 +18,12 @@ use k8s_openapi::api::{
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use operator_injection::{
     index::{HEADLESS_LABEL, Index, NamespaceInfo, ObjectKey, ServiceInfo, SlicePorts},
-    inject::{
-        captured::{allows_net_admin, may_redirect},
-        services::ServiceInfoSource,
-    },
+    inject::{captured::allows_net_admin, services::ServiceInfoSource},
 };
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
-    cluster::node_agent,
     finding::Finding,
     manifests::documents::{Document, all_objects},
 };
@@ -46,6 +46,8 @@ pub(crate) struct ServiceLookup {
     cluster: Option<ClusterServices>,
     /// Whether every namespace is assumed to forbid `NET_ADMIN`.
     forbids_net_admin: bool,
+    /// Whether the manifests' namespaces that set a Pod Security level allow it.
+    allows_net_admin: BTreeMap<String, bool>,
 }
 
 /// The Services that the user can read in the cluster.
@@ -54,8 +56,6 @@ struct ClusterServices {
     index: Index,
     /// Namespaces whose Services or export annotation could not be read.
     unreadable_namespaces: BTreeSet<String>,
-    /// Whether the node agent is installed. It is looked up only if a policy uses `Redirect`.
-    has_node_agent: bool,
 }
 
 impl ServiceLookup {
@@ -64,7 +64,7 @@ impl ServiceLookup {
         Self { forbids_net_admin, ..Self::default() }
     }
 
-    /// Adds the Services in `documents`. `namespace` is the default for documents without one.
+    /// Adds the Services and Pod Security levels in `documents`. `namespace` is the default for documents without one.
     pub(crate) fn add_from_manifests(&mut self, documents: &[Document], namespace: &str) {
         let service = |object: &Value| {
             let name = object["metadata"]["name"].as_str().filter(|_| object["kind"] == "Service")?;
@@ -73,6 +73,10 @@ impl ServiceLookup {
             Some((ObjectKey::new(namespace, name), Arc::new(ServiceInfo::parse(parsed)?)))
         };
         self.manifests.extend(all_objects(documents).filter_map(service));
+        let namespaces = all_objects(documents).filter_map(|object| Namespace::deserialize(object).ok());
+        for namespace in namespaces.filter(|namespace| namespace.labels().contains_key(POD_SECURITY)) {
+            self.allows_net_admin.insert(namespace.name_any(), allows_net_admin(namespace.labels()));
+        }
     }
 
     /// Gives the manifests' Services a cluster IP, as the API server will. `capture: Redirect` needs one.
@@ -80,10 +84,6 @@ impl ServiceLookup {
         for service in self.manifests.values_mut() {
             *service = Arc::new(with_cluster_ip(ServiceInfo::clone(service)));
         }
-    }
-
-    pub(crate) fn has_node_agent(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.has_node_agent)
     }
 
     /// Loads the Services whose traffic `policies` may redirect to the sidecars of pods in `namespaces`.
@@ -138,9 +138,6 @@ impl ServiceLookup {
                 Err(_) if namespaces == [owner] => {}
                 Err(error) => findings.extend(cluster.mark_unreadable(owner, &error)),
             }
-        }
-        if policies.iter().any(|policy| may_redirect(&policy.spec)) {
-            cluster.has_node_agent = node_agent::is_installed(client).await;
         }
         findings
     }
@@ -220,6 +217,7 @@ impl ServiceInfoSource for ServiceLookup {
     fn allows_net_admin(&self, namespace: &str) -> bool {
         let namespaces = self.cluster.as_ref().map(|cluster| &cluster.index.namespaces);
         let info = namespaces.and_then(|namespaces| namespaces.get(&ObjectKey::new("", namespace)));
-        !self.forbids_net_admin && info.is_none_or(|namespace| allows_net_admin(&namespace.labels))
+        let in_cluster = info.is_none_or(|namespace| allows_net_admin(&namespace.labels));
+        !self.forbids_net_admin && self.allows_net_admin.get(namespace).copied().unwrap_or(in_cluster)
     }
 }
