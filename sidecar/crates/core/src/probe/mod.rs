@@ -168,69 +168,62 @@ impl Probe {
         preface: &[u8],
         time_limit: Duration,
     ) -> Result<Option<StatusCode>> {
-        let run = self.check_inner(target, protocol, preface, time_limit);
-        timeout(time_limit, run).await.map_err(|_| ProbeError::TimedOut(time_limit))?
-    }
-
-    async fn check_inner(
-        &self,
-        target: ConnectTarget<'_>,
-        protocol: Option<BackendProtocol>,
-        preface: &[u8],
-        time_limit: Duration,
-    ) -> Result<Option<StatusCode>> {
-        if let Self::Udp(udp) = self {
-            return udp.run(target.address, time_limit).await.map(|()| None);
-        }
-        let connect_error = |error: io::Error| match error.kind() {
-            io::ErrorKind::ConnectionRefused => ProbeError::Refused,
-            io::ErrorKind::NotFound => ProbeError::SocketNotFound,
-            io::ErrorKind::TimedOut => ProbeError::TimedOut(time_limit),
-            _ if net::mesh::is_denial(&error) => ProbeError::Denied(error),
-            _ => ProbeError::Connect(error),
-        };
-        if *self == Self::Tcp && target.tls.is_none() && preface.is_empty() {
-            return net::probe_half_open(target, time_limit).await.map(|()| None).map_err(connect_error);
-        }
-        // gRPC requires HTTP/2, regardless of the site's protocol.
-        let protocol = if matches!(self, Self::Grpc(_)) { Some(BackendProtocol::Http2) } else { protocol };
-        let connect = || async {
-            net::connect(target, net::alpn_protocols(protocol), preface, time_limit)
-                .await
-                .map_err(connect_error)
-        };
-        if let Self::Http(http_probe) = self {
-            let connect = || async {
-                let stream = connect().await?;
-                let negotiated = net::negotiated_protocol(&stream, protocol.unwrap_or_default())
-                    .map_err(ProbeError::Connect)?;
-                Ok((stream, negotiated))
+        let run = async {
+            if let Self::Udp(udp) = self {
+                return udp.run(target.address, time_limit).await.map(|()| None);
+            }
+            let connect_error = |error: io::Error| match error.kind() {
+                io::ErrorKind::ConnectionRefused => ProbeError::Refused,
+                io::ErrorKind::NotFound => ProbeError::SocketNotFound,
+                io::ErrorKind::TimedOut => ProbeError::TimedOut(time_limit),
+                _ if net::mesh::is_denial(&error) => ProbeError::Denied(error),
+                _ => ProbeError::Connect(error),
             };
-            return http_probe.run(connect, target).await.map(Some);
-        }
-        let stream = connect().await?;
-        match self {
-            Self::Tcp | Self::Udp(_) | Self::Http(_) => Ok(None),
-            Self::Grpc(grpc) => {
-                net::negotiated_protocol(&stream, BackendProtocol::Http2).map_err(ProbeError::Connect)?;
-                grpc.run(stream, &http::default_host(target.address)).await.map(Some)
+            if *self == Self::Tcp && target.tls.is_none() && preface.is_empty() {
+                return net::probe_half_open(target, time_limit).await.map(|()| None).map_err(connect_error);
             }
-            Self::Postgres(postgres) => {
-                let password = read_password(postgres.password.path.as_deref())?;
-                let is_secure = stream.is_tls() || matches!(stream.socket(), Socket::Unix(_));
-                let mut session = postgres::PostgresSession::new(postgres, password.as_ref(), is_secure);
-                session::run(stream, &mut session).await.map(|()| None)
-            }
-            Self::Mysql(mysql) => {
-                session::run(stream, &mut mysql::MysqlSession::new(mysql)).await.map(|()| None)
-            }
-            Self::Redis(redis) => {
-                let password = read_password(redis.password.path.as_deref())?;
-                session::run(stream, &mut redis::RedisSession::new(redis, password.as_ref()))
+            // gRPC requires HTTP/2, regardless of the site's protocol.
+            let protocol =
+                if matches!(self, Self::Grpc(_)) { Some(BackendProtocol::Http2) } else { protocol };
+            let connect = || async {
+                net::connect(target, net::alpn_protocols(protocol), preface, time_limit)
                     .await
-                    .map(|()| None)
+                    .map_err(connect_error)
+            };
+            if let Self::Http(http_probe) = self {
+                let connect = || async {
+                    let stream = connect().await?;
+                    let negotiated = net::negotiated_protocol(&stream, protocol.unwrap_or_default())
+                        .map_err(ProbeError::Connect)?;
+                    Ok((stream, negotiated))
+                };
+                return http_probe.run(connect, target).await.map(Some);
             }
-        }
+            let stream = connect().await?;
+            match self {
+                Self::Tcp | Self::Udp(_) | Self::Http(_) => Ok(None),
+                Self::Grpc(grpc) => {
+                    net::negotiated_protocol(&stream, BackendProtocol::Http2).map_err(ProbeError::Connect)?;
+                    grpc.run(stream, &http::default_host(target.address)).await.map(Some)
+                }
+                Self::Postgres(postgres) => {
+                    let password = read_password(postgres.password.path.as_deref())?;
+                    let is_secure = stream.is_tls() || matches!(stream.socket(), Socket::Unix(_));
+                    let mut session = postgres::PostgresSession::new(postgres, password.as_ref(), is_secure);
+                    session::run(stream, &mut session).await.map(|()| None)
+                }
+                Self::Mysql(mysql) => {
+                    session::run(stream, &mut mysql::MysqlSession::new(mysql)).await.map(|()| None)
+                }
+                Self::Redis(redis) => {
+                    let password = read_password(redis.password.path.as_deref())?;
+                    session::run(stream, &mut redis::RedisSession::new(redis, password.as_ref()))
+                        .await
+                        .map(|()| None)
+                }
+            }
+        };
+        timeout(time_limit, run).await.map_err(|_| ProbeError::TimedOut(time_limit))?
     }
 
     /// Returns the probe for a site of an HTTP listener. The last site may have its own path.
