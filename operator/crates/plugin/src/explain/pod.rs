@@ -22,7 +22,10 @@ use operator_diagnosis::{
     traffic::{MeshSurvey, SurveyedPod},
 };
 use operator_injection::{
-    inject::{self, InjectRequest, InjectSettings, cluster::ClusterInfo, opt_in, uninject::without_sidecar},
+    inject::{
+        self, InjectRequest, InjectSettings, cluster::ClusterInfo, openshift::IdRanges, opt_in,
+        uninject::without_sidecar,
+    },
     prediction::{Outcome, Prediction, names as captured_names},
 };
 use serde::Serialize;
@@ -231,6 +234,8 @@ pub(crate) async fn predict_decision(
     let mut services = ServiceLookup::default();
     services.load_services_from_cluster(client, &[namespace], policies.iter().map(|policy| &**policy)).await;
     let mut cluster = ClusterInfo::default();
+    cluster
+        .set_id_ranges(namespace, namespace_meta.annotations.as_ref().and_then(IdRanges::from_annotations));
     // Quotas and LimitRanges that the user cannot list are treated as absent.
     limits::load_limits_from_cluster(&mut cluster, client, Some(namespace)).await;
     let request = InjectRequest {

@@ -115,8 +115,8 @@ pub(crate) fn load_limits_from_manifests(cluster: &mut ClusterInfo, documents: &
     }
 }
 
-/// Adds the ResourceQuotas and LimitRanges of a namespace, or of all, from the cluster. Also adds the ID ranges of
-/// a single namespace. Returns a finding for each failed list request.
+/// Adds the ResourceQuotas and LimitRanges of a namespace, or of all, from the cluster. Returns a finding for
+/// each failed list request.
 pub(crate) async fn load_limits_from_cluster(
     cluster: &mut ClusterInfo,
     client: &Client,
@@ -125,13 +125,6 @@ pub(crate) async fn load_limits_from_cluster(
     let params = ListParams::default();
     let scope = describe_scope(namespace);
     let mut findings = Vec::new();
-    // Many users may not read Namespaces, but on OpenShift, a project's members may.
-    let source = KubePolicySource { client: client.clone(), index: Arc::default() };
-    if let Some(namespace) = namespace
-        && let Some(ranges) = source.fetch_id_ranges(namespace).await
-    {
-        cluster.set_id_ranges(namespace, Some(ranges));
-    }
     match scoped_api::<ResourceQuota>(client, namespace).list(&params).await {
         Ok(quotas) => add_quotas(cluster, "", quotas),
         Err(error) => findings.push(Finding::unknown(&format!("quotas of {scope}"), &error)),
