@@ -10,6 +10,7 @@ use std::{
 
 use crds::{diagnosis::Code, names::ADMIN_PORT};
 use futures::{StreamExt, stream};
+use itertools::Itertools;
 use k8s_openapi::{
     api::{
         apps::v1::ReplicaSet,
@@ -134,7 +135,10 @@ impl ProblemEvents {
         let statuses = polled.iter().flat_map(|reports| reports.by_pod.values());
         let suspects: HashSet<_> =
             statuses.filter(|status| status.has_symptoms).map(|status| &status.pod).collect();
-        let pods = survey.pods.iter_mut().filter(|pod| suspects.contains(&pod.name)).take(MAX_SIDECARS);
+        // A callee also counts retries and a cache's probes, so its callers are asked what their applications saw.
+        let may_call = |pod: &SurveyedPod| !suspects.is_empty() && pod.mesh.capture.is_some();
+        let pods = survey.pods.iter_mut().filter(|pod| suspects.contains(&pod.name) || may_call(pod));
+        let pods = pods.sorted_by_key(|pod| !suspects.contains(&pod.name)).take(MAX_SIDECARS);
         stream::iter(pods).for_each_concurrent(MAX_CONCURRENT_QUERIES, query).await;
         Ok((survey, owners))
     }

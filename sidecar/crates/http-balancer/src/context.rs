@@ -44,6 +44,8 @@ pub(super) struct RequestContext {
     pub(super) has_challenge: Cell<bool>,
     /// Whether the request failed before any backend could have processed it.
     pub(super) is_unprocessed: Cell<bool>,
+    /// Whether the application closed a reused connection without a reply, which its callers expect and retry.
+    pub(super) was_connection_stale: Cell<bool>,
     pub(super) bytes_received: Cell<u64>,
     pub(super) bytes_sent: Cell<u64>,
     pub(super) failure_cause: Cell<Option<&'static str>>,
@@ -76,6 +78,7 @@ impl RequestContext {
         self.status.set(None);
         self.grpc_status.set(None);
         self.is_unprocessed.set(false);
+        self.was_connection_stale.set(false);
         self.bytes_received.set(0);
         self.bytes_sent.set(0);
         self.failure_cause.set(None);

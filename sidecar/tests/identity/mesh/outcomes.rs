@@ -32,6 +32,33 @@ fn call_that_times_out_is_abandoned_on_both_sides() {
     }
 }
 
+/// MinIO does this after a 403.
+#[test]
+fn silent_close_of_reused_connection_is_no_problem() {
+    let serve = |stream: TcpStream| {
+        let mut stream = BufReader::new(stream);
+        if read_head(&mut stream).is_some() {
+            let _ = stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
+            read_head(&mut stream);
+        }
+    };
+    let (address, [_client, server]) = TestMesh::start_pair(start_server(pod_ip(1), serve));
+    let mut stream = connect(address);
+    for _ in 0..2 {
+        stream.get_mut().write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        assert!(read_head(&mut stream).unwrap().starts_with("HTTP/1.1 200"));
+    }
+    let outcomes = retry("all attempts are counted", || {
+        let stats = wait_for_edge(&server, "server", EdgeProtocol::Http, EdgeTransport::Tls).stats;
+        (stats.requests == 3).then_some(stats.outcomes)
+    });
+    assert_eq!(
+        outcomes,
+        OutcomeCounts { success: 2, refused: 1, interrupted: 1, ..OutcomeCounts::default() }
+    );
+    assert_eq!(outcomes.problems(), []);
+}
+
 #[test]
 fn wrong_target_port_is_reported_with_its_cause() {
     let closed = SocketAddr::new(pod_ip(1), free_port());

@@ -13,6 +13,7 @@ use crds::{
     mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport},
     settings::MeshMode,
 };
+use k8s_openapi::jiff::Timestamp;
 use operator_injection::sidecar_report::sanitize;
 use serde::Serialize;
 
@@ -300,7 +301,9 @@ impl<'a> EdgeMerger<'a> {
         let Some(inbound) = inbound else { return by_caller };
         let calls = by_caller.values().fold(0, |sum, seen| seen.counters.calls().saturating_add(sum));
         let callers = self.pods_by_account.get(link.caller_account.as_str());
-        let is_incomplete = callers.is_none_or(|pods| pods.iter().any(|pod| pod.report.is_none()));
+        let is_missing =
+            |pod: &&SurveyedPod| pod.report.is_none() && pod.state.should_respond(Timestamp::now());
+        let is_incomplete = callers.is_none_or(|pods| pods.iter().any(is_missing));
         if by_caller.is_empty() || is_incomplete && inbound.counters.calls() > calls {
             return BTreeMap::from([(self.name_account(&link.caller_account), inbound)]);
         }

@@ -46,6 +46,27 @@ fn counts_each_call_once() {
 }
 
 #[test]
+fn callee_does_not_stand_in_for_pods_that_start_or_stop() {
+    let now = k8s_openapi::jiff::Timestamp::now();
+    let starting =
+        json!({"status": {"conditions": [{"type": "Ready", "status": "False", "lastTransitionTime": now}]}});
+    for (state, requests) in
+        [(json!({}), 33), (starting, 30), (json!({"metadata": {"deletionTimestamp": now}}), 30)]
+    {
+        let mut survey = MeshSurvey::default();
+        survey.add_pod(pod("web", 1, "HostsFile"), Some(&[outbound("cart", json!({"requests": 30}))]));
+        let mut silent = pod("web", 2, "HostsFile");
+        json_patch::merge(&mut silent, &state);
+        survey.add_pod(silent, None);
+        survey.add_pod(
+            pod("cart", 3, "HostsFile"),
+            Some(&[inbound("shop/web", "cart", json!({"requests": 33}))]),
+        );
+        assert_eq!(merge_edges(&survey)[0].traffic.counters.requests, requests, "{state}");
+    }
+}
+
+#[test]
 fn splits_denials_of_shared_account() {
     let mut survey = MeshSurvey::default();
     for (app, host, requests) in [("batch", 1, 10), ("web", 2, 30)] {

@@ -73,17 +73,16 @@ impl<'a> FinishedCall<'a> {
         if self.is_health_check {
             return outcome;
         }
+        let has_broken = self.context.failure_cause.get() == Some("BackendBroke");
         let cause = match (outcome, explanation) {
             (Outcome::ClientError | Outcome::Challenged | Outcome::ServerError, None) => {
                 self.explain_status(is_signed)
             }
-            (Outcome::Refused, None) if self.context.failure_cause.get() == Some("BackendBroke") => {
-                Some(Cause::new(
-                    Code::ConnectionsRefused,
-                    "the backend's responses break off",
-                    "check whether the backend crashes or restarts, and read its log",
-                ))
-            }
+            (Outcome::Refused | Outcome::Interrupted, None) if has_broken => Some(Cause::new(
+                Code::ConnectionsRefused,
+                "the backend's responses break off",
+                "check whether the backend crashes or restarts, and read its log",
+            )),
             // A client that leaves in the middle of its body has not sent a bad request.
             (Outcome::Abandoned | Outcome::AbandonedLate, explanation) => {
                 explanation.filter(|cause| !matches!(cause.code, Code::CallsRejected | Code::NoRoute))
@@ -123,6 +122,7 @@ impl<'a> FinishedCall<'a> {
         match (failure, context.effective_status()) {
             (Some(CLIENT_GONE), _) if is_canceled => status.map_or(Outcome::Success, Outcome::for_status),
             (Some("BackendBroke"), _) if is_canceled => Outcome::RoutineClientError,
+            (Some("BackendBroke"), _) if context.was_connection_stale.get() => Outcome::Interrupted,
             (Some(failure), _) if failure != CLIENT_GONE && !is_local_reply => Outcome::Refused,
             (_, Some(500..)) if explanation.is_some() => Outcome::GeneratedServerError,
             (_, Some(400..500)) if explanation.is_some() => Outcome::ClientError,

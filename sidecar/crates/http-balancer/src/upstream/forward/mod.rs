@@ -554,6 +554,7 @@ impl<'a> Forwarder<'a> {
         } else {
             pool.backend.trigger_check();
             client.context.record_failure("BackendBroke");
+            client.context.was_connection_stale.set(written_before > 0 && backend.input().is_empty());
             if !is_unprocessed && !client.half_closed {
                 client.stream.transport.propagate_reset(&backend.transport);
             }
