@@ -227,15 +227,12 @@ pub(crate) async fn predict_decision(
         Ok(policies) => policies,
         Err(error) => return Prediction::unknown(format_error_chain(&error)),
     };
-    let namespace_meta = Api::<Namespace>::all(client.clone()).get_metadata(namespace).await;
-    let namespace_meta = namespace_meta.map(|namespace| namespace.metadata).unwrap_or_default();
-    let namespace_opt_in =
-        namespace_meta.labels.iter().flatten().any(|(key, value)| key == INJECT && value == INJECT_ENABLED);
+    let object = Api::<Namespace>::all(client.clone()).get_metadata(namespace).await.unwrap_or_default();
+    let namespace_opt_in = object.labels().get(INJECT).is_some_and(|value| value == INJECT_ENABLED);
     let mut services = ServiceLookup::default();
     services.load_services_from_cluster(client, &[namespace], policies.iter().map(|policy| &**policy)).await;
     let mut cluster = ClusterInfo::default();
-    cluster
-        .set_id_ranges(namespace, namespace_meta.annotations.as_ref().and_then(IdRanges::from_annotations));
+    cluster.set_id_ranges(namespace, IdRanges::from_annotations(object.annotations()));
     // Quotas and LimitRanges that the user cannot list are treated as absent.
     limits::load_limits_from_cluster(&mut cluster, client, Some(namespace)).await;
     let request = InjectRequest {
@@ -254,7 +251,7 @@ pub(crate) async fn predict_decision(
     }
     let mut prediction = Prediction::from_decision(decision);
     if prediction.outcome == Outcome::Skipped {
-        let hints = labels::ineffective_labels(&namespace_meta).into_iter();
+        let hints = labels::ineffective_labels(&object.metadata).into_iter();
         prediction.warnings = hints.map(|hint| format!("on the namespace, {hint}")).collect();
     }
     prediction

@@ -127,13 +127,9 @@ impl ServiceLookup {
         }
         for owner in owners {
             findings.extend(cluster.load_endpoint_slices(client, owner).await);
+            let key = ObjectKey::new("", owner);
             match Api::<Namespace>::all(client.clone()).get_metadata_opt(owner).await {
-                Ok(metadata) => {
-                    cluster
-                        .index
-                        .namespaces
-                        .set(ObjectKey::new("", owner), metadata.and_then(NamespaceInfo::parse));
-                }
+                Ok(found) => _ = cluster.index.namespaces.set(key, found.and_then(NamespaceInfo::parse)),
                 // Pods can always use the Services in their own namespace.
                 Err(_) if namespaces == [owner] => {}
                 Err(error) => findings.extend(cluster.mark_unreadable(owner, &error)),
@@ -145,16 +141,11 @@ impl ServiceLookup {
 
 impl ClusterServices {
     fn store_services(&mut self, namespace: &str, response: kube::Result<Vec<Service>>) -> Option<Finding> {
-        match response {
-            Ok(services) => {
-                for service in services {
-                    let key = ObjectKey::new(namespace, service.name_any());
-                    self.index.services.set(key, ServiceInfo::parse(service));
-                }
-                None
-            }
-            Err(error) => self.mark_unreadable(namespace, &error),
+        for service in response.as_ref().into_iter().flatten() {
+            let key = ObjectKey::new(namespace, service.name_any());
+            self.index.services.set(key, ServiceInfo::parse(service.clone()));
         }
+        self.mark_unreadable(namespace, &response.err()?)
     }
 
     /// Loads the EndpointSlices of a namespace if they are needed to resolve the target ports of one of its
