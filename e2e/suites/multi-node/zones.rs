@@ -34,10 +34,10 @@ async fn policy_prefers_zone_without_hints() -> Result<()> {
         near["trafficDistribution"] = json!("PreferSameZone");
         ns.apply_policy(&policy("web", &[near, listener("any", 9001, &[service_backend("web")])])).await?;
         let near = start_client(ns, "near", "node1", 9000, &[]).await?.ensure_no_failures().await?;
-        ensure!(
-            near.backends.keys().all(|pod| pod.starts_with("web-node2")),
-            "requests left the zone: {near:?}"
-        );
+        // If the zone takes over 5 ms, 2% of the requests try the other one. The bound allows for chance.
+        let remote = near.backends.iter().filter(|(pod, _)| !pod.starts_with("web-node2"));
+        let remote: u64 = remote.map(|(_, count)| count).sum();
+        ensure!(remote * 10 <= near.requests, "requests left the zone: {near:?}");
         let any = start_client(ns, "any", "node1", 9001, &[]).await?.ensure_no_failures().await?;
         ensure!(any.backends.len() == 2, "both zones should serve by default: {any:?}");
         Ok(())
