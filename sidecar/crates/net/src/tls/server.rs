@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, server::TlsStream};
 
 use super::{
-    PROVIDER,
+    POST_QUANTUM_PROVIDER,
     alpn_challenge::AlpnChallenge,
     anchors::{ClientVerifier, TrustStore},
     certificates::{self, CertificateResolver, NamedCertificate, NamedCertificates},
@@ -279,7 +279,7 @@ fn build_config(
     mode: ClientCaMode,
     protocols: &SupportedProtocols,
 ) -> Result<ReloadedValue<LoadedConfig>, Problem> {
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+    let builder = ServerConfig::builder_with_provider(Arc::clone(&POST_QUANTUM_PROVIDER))
         .with_protocol_versions(&protocols.versions)
         .map_err(tls_error)?;
     let expires = pair.as_ref().map(|pair| pair.expires_at);
