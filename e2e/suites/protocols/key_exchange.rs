@@ -1,4 +1,4 @@
-//! The key exchange of the mesh's tunnels, checked against OpenSSL.
+//! The key exchange of the mesh's tunnels and of listeners, checked against OpenSSL.
 
 use std::{
     io::{Read, Write},
@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::json;
 use testkit::{
-    STEP_TIMEOUT,
+    STEP_TIMEOUT, Sidecar,
     mesh::{TestMesh, TestService, mesh_config},
     retry, tool_path_from_script,
 };
@@ -73,5 +73,24 @@ fn openssl_server_agrees_on_key() {
         });
         assert_eq!(&greeting, b"hello");
         server.wait().unwrap();
+    }
+}
+
+#[test]
+fn listener_accepts_post_quantum_and_classical_clients() {
+    let sidecar = Sidecar::start(&[]);
+    let listener = json!({
+        "name": "web", "port": sidecar.address.port(), "tls": {"selfSigned": {"hosts": ["localhost"]}},
+        "sites": [{"name": "only", "backends": [{"addresses": [sidecar.admin_address]}]}],
+    });
+    sidecar.write_config(&json!({"http": [listener]}).to_string());
+    sidecar.wait_ready();
+    for group in GROUPS {
+        let mut client = Command::new("timeout");
+        client.arg("120").arg(tool_path_from_script("hack/tool", &["openssl"]).unwrap());
+        client.args(["s_client", "-brief", "-groups", group, "-connect", &sidecar.address.to_string()]);
+        let output = client.output().unwrap();
+        let report = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && report.contains(group), "{report}");
     }
 }
