@@ -41,7 +41,7 @@ impl Node {
         connection.inbound_round = Some(inbound);
         let local_root = self.store.root_digest(self.tombstone_collector.watermark().window);
         let reply = if info.watermark > self.tombstone_collector.watermark() {
-            self.rounds.prefer_connection(id);
+            self.rounds.preferred_connection = Some(id);
             self.rounds.expedite_next_round(now.monotonic);
             None
         } else if info.watermark == self.tombstone_collector.watermark() && root == local_root {

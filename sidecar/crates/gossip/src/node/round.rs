@@ -32,38 +32,34 @@ const MAX_SCANNED_ENTRIES_PER_STEP: usize = 1024;
 pub(super) struct RoundScheduler {
     /// The round in progress. Only one runs at a time, to avoid fetching the same entries twice.
     active: Option<Round>,
-    next_round: Duration,
-    /// Replaces `next_round` for as long as the node stays at [rest](super::rest).
+    #[getset(get_copy = "pub(super)")]
+    next_round_at: Duration,
+    /// Replaces `next_round_at` for as long as the node stays at [rest](super::rest).
     #[getset(get_copy = "pub(super)")]
     postponed_until: Option<Duration>,
     next_connection_rotation: Duration,
     /// The connection to use for the next round, because its peer has a higher low watermark.
-    next_round_connection: Option<ConnectionId>,
+    pub(super) preferred_connection: Option<ConnectionId>,
 }
 
 impl RoundScheduler {
     pub(super) fn new(now: Duration, rotation_interval: Duration) -> Self {
-        Self { next_round: now, next_connection_rotation: now + rotation_interval, ..Self::default() }
-    }
-
-    /// Returns when the next round is due.
-    pub(super) fn next_round_at(&self) -> Duration {
-        self.next_round
+        Self { next_round_at: now, next_connection_rotation: now + rotation_interval, ..Self::default() }
     }
 
     pub(super) fn schedule_next_round(&mut self, at: Duration) {
-        self.next_round = at;
+        self.next_round_at = at;
         self.postponed_until = None;
     }
 
     pub(super) fn postpone_next_round(&mut self, until: Duration) {
-        self.postponed_until = Some(until.max(self.next_round));
+        self.postponed_until = Some(until.max(self.next_round_at));
     }
 
     /// Brings the next round forward to `now`. A postponed round stays marked as such, because its tick must make up
     /// for the probes that the rest has skipped.
     pub(super) fn expedite_next_round(&mut self, now: Duration) {
-        self.next_round = self.next_round.min(now);
+        self.next_round_at = self.next_round_at.min(now);
         self.postponed_until = self.postponed_until.map(|until| until.min(now));
     }
 
@@ -75,15 +71,6 @@ impl RoundScheduler {
             self.next_connection_rotation = now + interval;
         }
         is_due
-    }
-
-    /// Selects the connection for the next round.
-    pub(super) fn prefer_connection(&mut self, connection: ConnectionId) {
-        self.next_round_connection = Some(connection);
-    }
-
-    pub(super) fn take_preferred_connection(&mut self) -> Option<ConnectionId> {
-        self.next_round_connection.take()
     }
 
     /// Returns whether a new round may start. An active round that has received no reply yet can be replaced.

@@ -228,7 +228,7 @@ impl Node {
                 .get(id)
                 .is_some_and(|connection| connection.peer_boot_id.is_some() && connection.is_writable())
         };
-        let ahead = self.rounds.take_preferred_connection().filter(ready);
+        let ahead = self.rounds.preferred_connection.take().filter(ready);
         if let Some(preferred) = ahead.or_else(|| self.connection_with_share_ids(now)) {
             return Some(preferred);
         }

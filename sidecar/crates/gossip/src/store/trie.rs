@@ -105,25 +105,12 @@ impl DigestTrie {
     }
 
     pub(crate) fn insert(&mut self, id: SlotId, slots: &mut SlotArena, digester: &Digester) {
-        let digest = slot_digest(&slots[id], digester);
-        let mut node = &mut self.root;
-        let mut depth = 0;
-        loop {
-            match node {
-                TrieNode::Branch(branch) => {
-                    branch.summary.add_entry_digest(digest);
-                    node = &mut branch.children[digit_at(slots[id].key_hash, depth)];
-                    depth += 1;
-                }
-                TrieNode::Leaf { summary, first_slot: first } => {
-                    summary.add_entry_digest(digest);
-                    slots[id].next = *first;
-                    *first = id;
-                    if summary.count > MAX_LEAF_ENTRIES && depth < KEY_HASH_HEX_DIGIT_COUNT {
-                        *node = split_leaf(*summary, id, depth, slots, digester);
-                    }
-                    return;
-                }
+        let added = SubtreeSummary { digest: slot_digest(&slots[id], digester), count: 1 };
+        let (leaf, depth) = self.add_along_path(slots[id].key_hash, added);
+        if let TrieNode::Leaf { summary, first_slot } = leaf {
+            slots[id].next = std::mem::replace(first_slot, id);
+            if summary.count > MAX_LEAF_ENTRIES && depth < KEY_HASH_HEX_DIGIT_COUNT {
+                *leaf = split_leaf(*summary, id, depth, slots, digester);
             }
         }
     }
@@ -131,17 +118,21 @@ impl DigestTrie {
     /// Updates the digests for an entry that is about to get `version`.
     pub(crate) fn update(&mut self, slot: &Slot, version: Version, digester: &Digester) {
         let digest = digester.entry_digest(slot.key_hash, version).wrapping_sub(slot_digest(slot, digester));
-        let difference = SubtreeSummary { digest, count: 0 };
-        let mut node = &mut self.root;
-        for depth in 0..=KEY_HASH_HEX_DIGIT_COUNT {
-            match node {
-                TrieNode::Branch(branch) => {
-                    branch.summary.merge(difference);
-                    node = &mut branch.children[digit_at(slot.key_hash, depth)];
-                }
-                TrieNode::Leaf { summary, .. } => return summary.merge(difference),
-            }
+        self.add_along_path(slot.key_hash, SubtreeSummary { digest, count: 0 });
+    }
+
+    /// Adds to each summary that covers `key_hash`. Returns the leaf and its depth.
+    fn add_along_path(&mut self, key_hash: u64, difference: SubtreeSummary) -> (&mut TrieNode, u8) {
+        let (mut node, mut depth) = (&mut self.root, 0);
+        while let TrieNode::Branch(branch) = node {
+            branch.summary.merge(difference);
+            node = &mut branch.children[digit_at(key_hash, depth)];
+            depth += 1;
         }
+        if let TrieNode::Leaf { summary, .. } = node {
+            summary.merge(difference);
+        }
+        (node, depth)
     }
 
     /// Removes an entry. It must be in the trie and still have the version that it was inserted with.
