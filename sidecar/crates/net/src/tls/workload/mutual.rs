@@ -9,9 +9,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use crds::config::TlsVersion;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
-    SignatureScheme, SupportedProtocolVersion,
-    client::{Resumption, danger::HandshakeSignatureValid},
+    ClientConfig, DistinguishedName, Error, RootCertStore, ServerConfig, SupportedProtocolVersion,
+    client::Resumption,
     crypto::CryptoProvider,
     pki_types::{CertificateDer, UnixTime},
     server::{
@@ -24,6 +23,7 @@ use sidecar_base::problem::Problem;
 use super::{IdentityCertificate, IdentityCredentials, WorkloadIdentity};
 use crate::tls::{
     POST_QUANTUM_PROVIDER, PROVIDER,
+    anchors::impl_signature_verification,
     client_policy::ClientPolicy,
     error::{no_identity_error, tls_error},
     peers::{PeerAuthorizer, TrustedPeers},
@@ -197,25 +197,5 @@ impl ClientCertVerifier for IdentityClientVerifier {
         Ok(verified)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain_verifier.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain_verifier.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain_verifier.supported_verify_schemes()
-    }
+    impl_signature_verification!();
 }
