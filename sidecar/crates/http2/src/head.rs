@@ -22,9 +22,14 @@ pub(crate) const FIELD_OVERHEAD_BYTES: usize = 32;
 /// references large table entries many times, exceeds it.
 const MAX_DISCARDED_HEADER_BYTES: usize = 3 * MAX_HEADER_LIST_BYTES;
 
-/// The header list is so far over the size limit that decoding was aborted.
-#[derive(Debug)]
-pub(crate) struct HeaderListOverflow;
+/// An HPACK decoding error. It is fatal to the connection, because the dynamic table is out of sync
+/// afterwards.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum DecodeError {
+    Malformed,
+    /// The decoded header list far exceeds the size limit.
+    TooLarge,
+}
 
 /// Decoded request headers, response headers or trailers.
 #[derive(Debug, Default, getset::CopyGetters)]
@@ -132,7 +137,7 @@ impl DecodedHead {
 
     /// Validates and records the field that the decoder has just appended to the buffer.
     #[inline]
-    pub(crate) fn commit_decoded_field(&mut self, line: DecodedFieldInfo) -> Result<(), HeaderListOverflow> {
+    pub(crate) fn commit_decoded_field(&mut self, line: DecodedFieldInfo) -> Result<(), DecodeError> {
         let DecodedFieldInfo { start, name_length, id, never_indexed, is_malformed } = line;
         self.decoded_field_count += 1;
         // Compute the header list size as in RFC 9113. The buffer already holds four bytes of each field's
@@ -230,12 +235,12 @@ impl DecodedHead {
 
     /// Discards the field at the end of the buffer, because the header list is too large.
     #[cold]
-    fn discard_decoded_field(&mut self, start: usize) -> Result<(), HeaderListOverflow> {
+    fn discard_decoded_field(&mut self, start: usize) -> Result<(), DecodeError> {
         self.is_too_large = true;
         let size = self.buffer.len() - start + FIELD_OVERHEAD_BYTES;
         self.buffer.truncate(start);
         self.remaining_discardable_bytes =
-            self.remaining_discardable_bytes.checked_sub(size).ok_or(HeaderListOverflow)?;
+            self.remaining_discardable_bytes.checked_sub(size).ok_or(DecodeError::TooLarge)?;
         Ok(())
     }
 

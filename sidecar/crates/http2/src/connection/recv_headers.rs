@@ -5,8 +5,7 @@ use crate::{
     error::{Error, PeerLimit, Reason, Result},
     event::{Event, ResetCause},
     frame::{self, FrameHeader},
-    head::{DecodedHead, MAX_HEADER_LIST_BYTES},
-    hpack::DecodeError,
+    head::{DecodeError, DecodedHead, MAX_HEADER_LIST_BYTES},
     streams::{Stream, StreamId},
 };
 

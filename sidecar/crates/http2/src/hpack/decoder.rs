@@ -2,7 +2,7 @@
 
 use super::{huffman, table::DynamicTable};
 use crate::{
-    head::{DecodedFieldInfo, DecodedHead, HeaderListOverflow},
+    head::{DecodeError, DecodedFieldInfo, DecodedHead},
     names::{HeaderId, STATIC_TABLE, STATIC_TABLE_LEN},
     syntax::{is_malformed_name, is_malformed_value},
 };
@@ -12,27 +12,6 @@ use crate::{
 pub(crate) struct Decoder {
     #[ctor(expr(DynamicTable::new()))]
     table: DynamicTable,
-}
-
-/// An HPACK decoding error. It is fatal to the connection, because the dynamic table is out of sync
-/// afterwards.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum DecodeError {
-    Malformed,
-    /// The decoded header list far exceeds the size limit.
-    TooLarge,
-}
-
-impl From<HeaderListOverflow> for DecodeError {
-    fn from(_: HeaderListOverflow) -> Self {
-        Self::TooLarge
-    }
-}
-
-impl From<huffman::InvalidHuffmanCode> for DecodeError {
-    fn from(_: huffman::InvalidHuffmanCode) -> Self {
-        Self::Malformed
-    }
 }
 
 impl Decoder {
@@ -81,7 +60,7 @@ impl Decoder {
                 is_malformed: entry.is_malformed,
             }
         };
-        Ok(head.commit_decoded_field(line)?)
+        head.commit_decoded_field(line)
     }
 
     fn decode_literal(
@@ -118,13 +97,13 @@ impl Decoder {
         if add_to_table {
             self.table.insert(&head.buffer[start..], name_length, name, is_malformed);
         }
-        Ok(head.commit_decoded_field(DecodedFieldInfo {
+        head.commit_decoded_field(DecodedFieldInfo {
             start,
             name_length,
             id: name,
             never_indexed,
             is_malformed,
-        })?)
+        })
     }
 }
 

@@ -1,6 +1,8 @@
 //! HPACK Huffman decoding (RFC 7541, appendix B). The code is canonical, so it can be derived from the code
 //! lengths alone.
 
+use crate::head::DecodeError;
+
 /// Length of the code of each byte, in bits.
 #[rustfmt::skip]
 const CODE_LENGTHS: [u8; 256] = [
@@ -91,12 +93,8 @@ static CODE_RANGES: [CodeRange; MAX_CODE_BITS + 1] = {
     rows
 };
 
-/// The input is not a valid Huffman-coded string.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct InvalidHuffmanCode;
-
 /// Decodes a Huffman-coded string and appends it to `out`.
-pub(crate) fn decode(code: &[u8], out: &mut Vec<u8>) -> Result<(), InvalidHuffmanCode> {
+pub(crate) fn decode(code: &[u8], out: &mut Vec<u8>) -> Result<(), DecodeError> {
     // No code is shorter than five bits.
     out.reserve(code.len() * 8 / 5 + 1);
     // `bits` holds `count` unread bits, left-aligned.
@@ -126,13 +124,13 @@ pub(crate) fn decode(code: &[u8], out: &mut Vec<u8>) -> Result<(), InvalidHuffma
         count -= length;
     }
     // Padding must be shorter than a byte and a prefix of the EOS code, which is all ones.
-    if count < 8 && bits == !(u64::MAX >> count) { Ok(()) } else { Err(InvalidHuffmanCode) }
+    if count < 8 && bits == !(u64::MAX >> count) { Ok(()) } else { Err(DecodeError::Malformed) }
 }
 
 /// Decodes a code longer than `LOOKUP_BITS`. Returns the symbol and the code length in bits, which may exceed
 /// the bits left in the input.
 #[cold]
-fn decode_long_code(bits: u64) -> Result<(u8, u32), InvalidHuffmanCode> {
+fn decode_long_code(bits: u64) -> Result<(u8, u32), DecodeError> {
     let code = bits >> 32;
     for length in LOOKUP_BITS + 1..=MAX_CODE_BITS as u32 {
         let CodeRange { left_aligned_end: end, first_code: first, first_symbol_index: rank } =
@@ -143,5 +141,5 @@ fn decode_long_code(bits: u64) -> Result<(u8, u32), InvalidHuffmanCode> {
         }
     }
     // Thirty ones are the EOS symbol, which must not appear in a string.
-    Err(InvalidHuffmanCode)
+    Err(DecodeError::Malformed)
 }

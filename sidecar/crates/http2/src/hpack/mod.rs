@@ -5,5 +5,5 @@ pub(crate) mod encoder;
 pub(crate) mod huffman;
 mod table;
 
-pub(crate) use decoder::{DecodeError, Decoder};
+pub(crate) use decoder::Decoder;
 pub(crate) use encoder::Encoder;
