@@ -46,13 +46,10 @@ impl<'a> AccessLogLine<'a> {
     pub fn write_unescaped(&mut self, name: &str, value: Option<&[u8]>) {
         self.write_key(name);
         let Some(value) = value else { return self.write_null() };
-        if self.is_json {
-            self.out.push(b'"');
-        }
+        let quote = self.is_json.then_some(b'"');
+        self.out.extend(quote);
         self.out.extend_from_slice(value);
-        if self.is_json {
-            self.out.push(b'"');
-        }
+        self.out.extend(quote);
     }
 
     /// Writes an untrusted string, quoting and escaping it as needed.

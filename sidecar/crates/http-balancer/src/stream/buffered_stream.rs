@@ -134,9 +134,7 @@ impl BufferedStream {
     pub(crate) fn consume(&mut self, count: usize) {
         if let Some(input) = &mut self.input {
             input.consume(count);
-            if input.is_empty() {
-                self.input = None;
-            }
+            self.input.take_if(|input| input.is_empty());
         }
     }
 

@@ -293,9 +293,7 @@ impl ClientConnection {
     fn consume_input(&mut self, count: usize) {
         if let Some(input) = &mut self.input {
             input.consume(count);
-            if input.is_empty() {
-                self.input = None;
-            }
+            self.input.take_if(|input| input.is_empty());
         }
     }
 

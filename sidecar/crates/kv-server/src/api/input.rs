@@ -33,8 +33,6 @@ pub(super) fn poll_fill(
     let polled = Pin::new(stream).poll_read(context, &mut spare);
     let count = spare.filled().len();
     input.mark_filled(count);
-    if input.is_empty() {
-        *buffer = None;
-    }
+    buffer.take_if(|input| input.is_empty());
     polled.map_ok(|()| count)
 }
