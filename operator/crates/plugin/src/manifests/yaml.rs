@@ -4,7 +4,7 @@
 use std::str::FromStr;
 
 use serde_json::{Map, Number, Value};
-use yaml_edit::{Document, Mapping, ScalarStyle, ScalarValue, Sequence, YamlValue};
+use yaml_edit::{AsYaml, Document, Mapping, ScalarStyle, ScalarValue, Sequence, YamlValue};
 
 /// An error from parsing a single YAML document.
 #[derive(Debug, thiserror::Error)]
@@ -130,32 +130,25 @@ impl YamlWriter {
 
     /// Inserts `key`, or replaces its value if it exists.
     pub(crate) fn set(self, mapping: &Mapping, key: &str, value: &Value) {
-        let key = self.string_scalar(key);
-        match value {
-            Value::Null => mapping.set(key, ScalarValue::null()),
-            Value::Bool(value) => mapping.set(key, *value),
-            Value::Number(number) => match number.as_i64() {
-                Some(number) => mapping.set(key, number),
-                None => mapping.set(key, number.as_f64().unwrap_or_default()),
-            },
-            Value::String(text) => mapping.set(key, self.string_scalar(text)),
-            Value::Array(items) => mapping.set(key, self.build_sequence(items)),
-            Value::Object(entries) => mapping.set(key, self.build_mapping(entries)),
-        }
+        mapping.set(self.string_scalar(key), &*self.build(value));
     }
 
     /// Inserts `value` before the item at `index`.
     pub(crate) fn insert(self, sequence: &Sequence, index: usize, value: &Value) {
+        sequence.insert(index, &*self.build(value));
+    }
+
+    fn build(self, value: &Value) -> Box<dyn AsYaml> {
         match value {
-            Value::Null => sequence.insert(index, ScalarValue::null()),
-            Value::Bool(value) => sequence.insert(index, *value),
+            Value::Null => Box::new(ScalarValue::null()),
+            Value::Bool(value) => Box::new(*value),
             Value::Number(number) => match number.as_i64() {
-                Some(number) => sequence.insert(index, number),
-                None => sequence.insert(index, number.as_f64().unwrap_or_default()),
+                Some(number) => Box::new(number),
+                None => Box::new(number.as_f64().unwrap_or_default()),
             },
-            Value::String(text) => sequence.insert(index, self.string_scalar(text)),
-            Value::Array(items) => sequence.insert(index, self.build_sequence(items)),
-            Value::Object(entries) => sequence.insert(index, self.build_mapping(entries)),
+            Value::String(text) => Box::new(self.string_scalar(text)),
+            Value::Array(items) => Box::new(self.build_sequence(items)),
+            Value::Object(entries) => Box::new(self.build_mapping(entries)),
         }
     }
 
