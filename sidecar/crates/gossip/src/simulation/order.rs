@@ -13,7 +13,7 @@ use crate::{Node, Now, OrderError, RequestId, WriteCondition::Always};
 const STEP: Duration = Duration::from_millis(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Each request appends its number to both of these keys, and also writes a key of its own.
+/// Each request appends its number to both of these keys, and also writes a key of its own. An empty one does nothing.
 const LISTS: [&[u8]; 2] = [b"list", b"copy"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -139,7 +139,7 @@ fn late_primary_fails_no_request_and_delays_none_longer_than_dead_one() {
     let run = |seed: u64, extra_latency: Duration| {
         let mut clients = Clients::new(start_group(seed, 3 + seed as usize % 3));
         clients.call(0);
-        clients.drained_host = Some(0);
+        clients.drained_hosts = vec![0];
         clients.run(SECOND / 2);
         clients.finish();
         clients.world.run(seed as u32 % 2 * 3 * SECOND);
@@ -269,6 +269,47 @@ fn each_side_of_partition_waits_once_and_carries_on() {
 }
 
 #[test]
+fn end_of_partition_fails_no_request_and_keeps_the_order_of_each_side() {
+    for seed in seeds().take(60) {
+        let size = [3, 4, 5, 12, 2][seed as usize % 5];
+        let mut clients = Clients::new(start_group(seed, size));
+        clients.call(0);
+        clients.world.run(SECOND);
+        let world = &mut clients.world;
+        world.network.latency_range_micros.1 = world.rng.u64(300..10_000);
+        let mut hosts = Vec::from_iter(0..size);
+        world.rng.shuffle(&mut hosts);
+        let (busy, quiet) = hosts.split_at(world.rng.usize(1..size));
+        // Unlike TCP, a blocked link loses frames. The connections time out after this test, or during the partition.
+        let duration = [1, 30][world.rng.usize(..2)] * SECOND;
+        println!("KV_SEED={seed}: {busy:?} apart from {quiet:?} for {duration:?}");
+        let links =
+            busy.iter().flat_map(|one| quiet.iter().flat_map(|other| [(*one, *other), (*other, *one)]));
+        world.network.blocked_links.extend(links);
+        world.run(SECOND);
+        // Both sides have a primary, but only one writes the lists from here on.
+        clients.is_partitioned = true;
+        clients.drained_hosts = quiet.to_vec();
+        let id = clients.world.with_node(quiet[0], |node, now| node.submit(now, Vec::new(), true)).unwrap();
+        clients.pending.insert((quiet[0], id), (0, clients.world.now, 0));
+        clients.finish();
+        clients.call(busy[0]);
+        clients.world.run(duration);
+        clients.run(SECOND / 2);
+        clients.world.network.blocked_links.clear();
+        let deadline = clients.world.now + 20 * SECOND;
+        let is_apart = |world: &World| running_nodes(world).any(|(_, node)| !node.has_known_effects());
+        while clients.primary().is_none() || is_apart(&clients.world) {
+            assert!(clients.world.now < deadline);
+            clients.run(SECOND / 10);
+        }
+        clients.run(SECOND);
+        assert_eq!(clients.errors, 0);
+        clients.check();
+    }
+}
+
+#[test]
 fn nodes_that_reach_only_a_common_peer_share_one_order() {
     let mut world = start_group(1, 1);
     for host in [world.add_host(0), world.add_host(0)] {
@@ -380,7 +421,7 @@ struct Clients {
     rejected: Vec<u16>,
     errors: usize,
     longest_wait: Duration,
-    drained_host: Option<usize>,
+    drained_hosts: Vec<usize>,
     /// A host that may not know yet that it is skipped.
     exempt_host: Option<usize>,
     /// A primary that freezes for this long between executing its next batch and sending it.
@@ -401,7 +442,7 @@ impl Clients {
             rejected: Vec::new(),
             errors: 0,
             longest_wait: Duration::ZERO,
-            drained_host: None,
+            drained_hosts: Vec::new(),
             exempt_host: None,
             freeze_in_batch: None,
             is_partitioned: false,
@@ -423,7 +464,7 @@ impl Clients {
         match fault {
             Fault::None => {}
             Fault::GracefulRestart => {
-                self.drained_host = Some(host);
+                self.drained_hosts = vec![host];
                 while self.pending.keys().any(|(other, _)| *other == host) {
                     self.run(STEP);
                 }
@@ -465,7 +506,7 @@ impl Clients {
         self.run(downtime / 10);
         restart(&mut self.world, host);
         self.messages.entry(host).or_default().1 = true;
-        self.drained_host = None;
+        self.drained_hosts.clear();
     }
 
     fn run(&mut self, duration: Duration) {
@@ -474,7 +515,7 @@ impl Clients {
             let host = self.world.rng.usize(..self.world.hosts.len());
             let is_serving = self.world.is_running(host) && node(&self.world, host).can_answer_for(b"any");
             let is_idle = self.pending.keys().filter(|(other, _)| *other == host).count() < 2;
-            if is_serving && is_idle && self.drained_host != Some(host) && self.world.rng.u8(..4) == 0 {
+            if is_serving && is_idle && !self.drained_hosts.contains(&host) && self.world.rng.u8(..4) == 0 {
                 self.submit(host);
             }
             self.step();
@@ -599,6 +640,9 @@ impl Clients {
 }
 
 fn append(node: &mut Node, now: Now, request: &[u8]) -> Vec<u8> {
+    if request.is_empty() {
+        return Vec::new();
+    }
     let longer = [list(node, LISTS[0]), request].concat();
     for (key, value) in [(LISTS[0], &*longer), (request, b""), (LISTS[1], &longer)] {
         node.put(now, key, value, Always).unwrap();

@@ -52,8 +52,10 @@ pub(crate) enum OrderMessage<'a> {
         /// How long the fastest follower took to acknowledge.
         delay_millis: u64,
     },
-    /// The sender cannot reach the primary, so the receiver should take its place.
+    /// The sender cannot reach the primary, or has heard of a higher term, so the primary should hand over.
     Stranded,
+    /// A node has joined from another side of a partition, whose messages the receiver did not get.
+    MissedMessages,
     /// The number of the sender's subscribers to a topic.
     Subscribers {
         topic: &'a [u8],
@@ -148,6 +150,7 @@ encode_messages! {
     9 => Resign { is_to_successor, delay_millis },
     10 => Stranded,
     11 => Subscribers { count, topic },
+    12 => MissedMessages,
 }
 
 /// Encodes each struct as its fields in the listed order.

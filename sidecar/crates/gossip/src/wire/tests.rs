@@ -123,7 +123,7 @@ fn order_frames_round_trip_and_are_stable() {
         message: b"m",
         removed: &[7],
     };
-    let cases: [(_, &[u8]); 11] = [
+    let cases: [(_, &[u8]); 12] = [
         (OrderMessage::Ping { sent_at_millis: 4 }, &[1, 4]),
         (OrderMessage::Report(report), &[2, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 1, 4, 0, 1, 0, 0]),
         (OrderMessage::Lead(lead), &[3, 1, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 4, 5, 1]),
@@ -135,6 +135,7 @@ fn order_frames_round_trip_and_are_stable() {
         (OrderMessage::Resign { is_to_successor: true, delay_millis: 4 }, &[9, 1, 4]),
         (OrderMessage::Stranded, &[10]),
         (OrderMessage::Subscribers { topic: &[9], count: 4 }, &[11, 4, 1, 9]),
+        (OrderMessage::MissedMessages, &[12]),
     ];
     for (message, encoded) in cases {
         let bytes = encode::build_order_frame(CLOCK, term, &message);

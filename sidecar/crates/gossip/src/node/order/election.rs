@@ -136,6 +136,7 @@ impl Node {
         order.base = None;
         order.required = Position { term, sequence: 0 };
         order.survey = None;
+        order.rival.take_if(|(rival, _)| *rival <= term);
         // The new primary dials all members, but a node that has just started may have missed that.
         if order.following.take().is_some() {
             order.survey_after = order.awake + PING_INTERVAL;
@@ -158,7 +159,7 @@ impl Node {
     pub(super) fn handle_resignation(&mut self, now: Now, is_successor: bool, usual_delay: Duration) {
         self.order.following = None;
         self.order.survey_after = self.order.awake + PING_INTERVAL;
-        if is_successor {
+        if is_successor && self.order.rival.is_none() {
             let predecessor = self.order.term.primary;
             self.start_term(now, usual_delay);
             self.with_primary(|primary, _| primary.skip_late_predecessor(predecessor));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{PATIENCE, effects::Part};
+use super::{MAX_CATCH_UP_WAIT, PATIENCE, effects::Part};
 use crate::{
     clock::{Now, Timestamp},
     node::{Node, merge::MergeOutcome, output::ConnectionId},
@@ -30,6 +30,8 @@ struct EffectsStream {
     staged: Vec<Part>,
     /// Set if effects before `applied` are missing.
     catch_up: Option<CatchUp>,
+    /// The primary may lack effects of this node. Requests wait for the catch-up, which delivers them, until this time.
+    merging_until: Duration,
     /// The lowest difference between the local clock and the primary's on arrival, and when that was.
     fastest_transit: Option<(i64, i64)>,
 }
@@ -44,6 +46,10 @@ pub(super) struct CatchUp {
 impl Following {
     pub(super) fn applied(&self) -> Option<u64> {
         self.stream.as_ref().map(|stream| stream.applied)
+    }
+
+    pub(super) fn is_merging(&self, awake: Duration) -> bool {
+        self.stream.as_ref().is_some_and(|stream| awake < stream.merging_until)
     }
 }
 
@@ -99,7 +105,10 @@ impl Node {
             }
             let has_gap = self.order.position != Position { term, sequence: lead.sent };
             self.order.messages.has_gap |= has_gap && following.stream.is_none();
+            let max_wait =
+                if self.has_diverged(self.order.position) { MAX_CATCH_UP_WAIT } else { Duration::ZERO };
             following.stream.get_or_insert_with(|| EffectsStream {
+                merging_until: self.order.awake + max_wait,
                 received: lead.sent,
                 applied: lead.sent,
                 catch_up: has_gap.then(|| CatchUp::new(self, now)),
@@ -180,6 +189,7 @@ impl Node {
             && stream.catch_up.take_if(|catch_up| catch_up.advance(self, now, following.connection)).is_some()
         {
             self.order.position = Position { term: self.order.term, sequence: stream.applied };
+            stream.merging_until = Duration::ZERO;
         }
         self.order.following = Some(following);
     }

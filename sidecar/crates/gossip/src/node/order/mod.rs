@@ -9,6 +9,7 @@ mod election;
 mod follower;
 mod messages;
 mod outbox;
+mod partition;
 mod primary;
 mod replica;
 
@@ -40,6 +41,9 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A peer from which something is expected is pinged after this much silence.
 const PING_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Requests wait for earlier effects only for this long, because a full store never has all of them.
+const MAX_CATCH_UP_WAIT: Duration = Duration::from_secs(8);
 
 /// The interval of ticks while anything waits for a peer.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
@@ -74,6 +78,8 @@ pub(super) struct Order {
     following: Option<Following>,
     survey: Option<Survey>,
     handover: Option<Handover>,
+    /// A higher term, which this node adopts once its own has ended, or at this time.
+    rival: Option<(Term, Duration)>,
     /// A successor is expected, so no survey starts before this time.
     survey_after: Duration,
     /// A node that has handed over stays until this time, in case its successor needs its data.
@@ -93,7 +99,8 @@ impl Node {
     /// must be [submitted](Node::submit) like a write.
     pub fn is_up_to_date(&self) -> bool {
         let order = &self.order;
-        self.has_known_effects() && !order.is_skipped && order.torn_before.is_none() || !self.may_have_peers()
+        let is_in_doubt = order.is_skipped || order.torn_before.is_some() || order.rival.is_some();
+        self.has_known_effects() && !is_in_doubt || !self.may_have_peers()
     }
 
     /// Returns whether this node has the effects of the requests whose replies it has received.
@@ -104,6 +111,7 @@ impl Node {
     /// Acts on the timeouts and on whatever the last event has changed.
     pub(super) fn advance_order(&mut self, now: Now) {
         self.advance_order_clock(now);
+        self.adopt_rival_if_due(now);
         self.settle_handover();
         self.advance_following(now);
         self.advance_outbox(now);
@@ -126,6 +134,7 @@ impl Node {
         let order = &self.order;
         let is_waiting = !order.outbox.is_empty()
             || order.awake < order.needed_until
+            || order.rival.is_some()
             || order.primary.as_ref().is_some_and(|primary| primary.is_waiting());
         is_waiting.then_some(order.last_event_at + TICK_INTERVAL)
     }
@@ -138,6 +147,9 @@ impl Node {
         message: OrderMessage<'_>,
     ) {
         if term > self.order.term {
+            if self.defer_term(now, id, term) {
+                return;
+            }
             self.adopt_term(now, term);
         }
         let is_current = term == self.order.term;
@@ -178,6 +190,7 @@ impl Node {
             OrderMessage::Effects(part) => self.handle_effects(now, id, part),
             OrderMessage::Subscribers { topic, count } => self.handle_subscribers(id, topic, count),
             OrderMessage::Stranded => self.handle_stranded(now, id),
+            OrderMessage::MissedMessages => self.order.messages.has_gap = true,
         }
     }
 

@@ -149,8 +149,9 @@ impl Node {
         if silence >= PING_INTERVAL {
             self.ping(now, id);
         }
+        let is_merging = self.order.following.as_ref().is_some_and(|following| following.is_merging(awake));
         // A request that waits for a sign of life can go to a successor, while one that was sent has to fail.
-        if target == followed && silence < MAX_TRUSTED_PAUSE {
+        if target == followed && silence < MAX_TRUSTED_PAUSE && !is_merging && self.order.rival.is_none() {
             self.forward_requests(now, id);
         }
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    MAX_MESSAGE_BYTES, PATIENCE, PING_INTERVAL, TICK_INTERVAL,
+    MAX_CATCH_UP_WAIT, MAX_MESSAGE_BYTES, PATIENCE, PING_INTERVAL, TICK_INTERVAL,
     effects::{EncodedEffects, Handover, Part, Undo, time_to_apply},
     follower::CatchUp,
     outbox::{Request, RequestId},
@@ -19,9 +19,6 @@ use crate::{
     store::EntryId,
     wire::{EffectsPart, Lead, OrderMessage, Position, Report, encode},
 };
-
-/// A new primary stops fetching earlier effects after this time, because a full store never has all of them.
-const MAX_TAKEOVER: Duration = Duration::from_secs(8);
 
 /// Followers that are all late, but not silent, are awaited for this long, so that this node can hand over.
 const MAX_COMMON_DELAY: Duration = Duration::from_secs(5);
@@ -137,7 +134,7 @@ impl Node {
 /// Execution.
 impl Primary {
     pub(super) fn new(now: Now, awake: Duration, usual_delay: Duration) -> Self {
-        let takeover_deadline = awake + MAX_TAKEOVER;
+        let takeover_deadline = awake + MAX_CATCH_UP_WAIT;
         Self { takeover_deadline, dialing_since: Some(now.monotonic), usual_delay, ..Self::default() }
     }
 
@@ -184,7 +181,8 @@ impl Primary {
 
     /// Picks the oldest request that may run, and returns its index in the queue, or `None` for this node's own.
     fn next_request(&self, node: &Node) -> Option<Option<usize>> {
-        if self.base.is_none() || self.successor.is_some() || self.backlog_bytes >= MAX_BACKLOG_BYTES {
+        let is_ending = self.successor.is_some() || node.order.rival.is_some();
+        if self.base.is_none() || is_ending || self.backlog_bytes >= MAX_BACKLOG_BYTES {
             return None;
         }
         let has_room =
@@ -320,6 +318,10 @@ impl Primary {
     pub(super) fn handle_report(&mut self, node: &mut Node, now: Now, id: ConnectionId, report: Report) {
         let Some((peer, follower)) = self.follower_on(node, id) else { return };
         follower.report = Some(report);
+        if node.has_diverged(report.position) && !std::mem::replace(&mut follower.has_diverged, true) {
+            node.order.messages.has_gap = true;
+            self.connections().for_each(|id| node.send_order(now, id, OrderMessage::MissedMessages));
+        }
         match report.applied {
             Some(sequence) => self.acknowledge(node, now, id, sequence),
             None if self.base.is_some() => self.send_lead(node, now, peer),
@@ -370,6 +372,14 @@ impl Primary {
             return;
         }
         self.confirmation = self.sequence + 1;
+    }
+
+    /// Stops waiting for a peer in a higher term. Returns `false` if this node has been replaced instead.
+    pub(super) fn carry_on_without(&mut self, node: &Node, id: ConnectionId) -> bool {
+        let follower = node.peer_on(id).and_then(|peer| self.followers.get_mut(&peer));
+        let has_deserted =
+            follower.is_some_and(|peer| std::mem::take(&mut peer.is_awaited) && peer.report.is_some());
+        self.base.is_some() && self.is_confirmed() && !has_deserted
     }
 
     fn ask_for_confirmation(&mut self, node: &mut Node, now: Now) {

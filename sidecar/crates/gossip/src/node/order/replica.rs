@@ -17,6 +17,8 @@ pub(super) struct Replica {
     /// Whether its release has no primary. It then gets the effects as pushes.
     pub(super) is_legacy: bool,
     pub(super) report: Option<Report>,
+    /// Whether it has joined with effects that the term lacked.
+    pub(super) has_diverged: bool,
     pub(super) sent: u64,
     pub(super) acknowledged: u64,
     pub(super) last_request_id: u64,
