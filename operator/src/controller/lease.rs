@@ -6,15 +6,17 @@
 
 use std::time::Duration;
 
+use hyper::Response;
 use k8s_openapi::{
     api::coordination::v1::Lease,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
-use kube::{Api, Client, Config, api::PostParams};
+use kube::{Api, Client, api::PostParams, client::Body};
 use kube_lease_manager::{LeaseManagerBuilder, LeaseManagerError};
 use operator_diagnosis::errors::format_error_chain;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tower::{service_fn, timeout::Timeout};
 use tracing::warn;
 
 /// How long the other replicas wait for an unresponsive leader.
@@ -23,16 +25,11 @@ const LEASE_DURATION_SECS: u64 = 12;
 /// How long before its expiry the Lease is renewed.
 const RENEW_MARGIN_SECS: u64 = 6;
 
-/// Connect timeout for Lease requests. Together with [`RESPONSE_TIMEOUT`], it must be less than
-/// [`RENEW_MARGIN_SECS`].
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for each request. It must be less than [`RENEW_MARGIN_SECS`].
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Delay before the next attempt after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// Timeout for releasing the Lease at shutdown.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
 enum LeaseError {
@@ -42,16 +39,17 @@ enum LeaseError {
     AcquireOrRenew(#[from] LeaseManagerError),
 }
 
-/// Adapts a client configuration for Lease requests: short timeouts and no retries.
-pub(crate) fn with_lease_timeouts(mut config: Config) -> Config {
-    config.connect_timeout = Some(CONNECT_TIMEOUT);
-    config.read_timeout = Some(RESPONSE_TIMEOUT);
-    config.write_timeout = Some(RESPONSE_TIMEOUT);
-    // Restart the read timeout on each write. Otherwise the idle time between renewals would count toward it.
-    config.reset_reader_on_write = true;
-    // Disable retries, so that the leader learns of a failed renewal in time to step down.
-    config.default_retry = false;
-    config
+/// Limits whole requests. A read timeout would also close the idle connection, and cost each renewal a TLS handshake.
+fn with_request_timeout(client: Client) -> Client {
+    let namespace = client.default_namespace().to_owned();
+    let service = service_fn(move |request| {
+        let client = client.clone();
+        async move {
+            let (head, body) = client.send(request).await?.into_parts();
+            kube::Result::<_>::Ok(Response::from_parts(head, Body::from(body.collect_bytes().await?)))
+        }
+    });
+    Client::new(Timeout::new(service, REQUEST_TIMEOUT), namespace)
 }
 
 /// This replica's participation in the leader election.
@@ -66,9 +64,10 @@ pub struct LeaderElector {
 }
 
 impl LeaderElector {
-    /// Runs the election until `shutdown`, publishing the leadership state to `leading`. `client` must be
-    /// configured by [`with_lease_timeouts`].
+    /// Runs the election until `shutdown`, publishing the leadership state to `leading`. `client` must not
+    /// retry, so that the leader learns of a failed renewal in time to step down.
     pub async fn run(self, client: Client, leading: watch::Sender<bool>, shutdown: CancellationToken) {
+        let client = with_request_timeout(client);
         while !shutdown.is_cancelled() {
             if let Err(error) = self.campaign(&client, &leading, &shutdown).await {
                 warn!(error = format_error_chain(&error), "leader election failed; retrying");
@@ -100,7 +99,7 @@ impl LeaderElector {
                 () = shutdown.cancelled() => {
                     leading.send_replace(false);
                     // If this times out, the Lease will expire on its own.
-                    let released = tokio::time::timeout(RELEASE_TIMEOUT, manager.release()).await;
+                    let released = tokio::time::timeout(REQUEST_TIMEOUT, manager.release()).await;
                     return Ok(released.unwrap_or(Ok(()))?);
                 }
             }
@@ -126,18 +125,56 @@ impl LeaderElector {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::{TcpListener, TcpStream},
+        time::{advance, pause, resume, timeout},
+    };
 
     use super::*;
+    use crate::run::ApiClients;
 
-    #[tokio::test(start_paused = true)]
-    async fn renewal_timeout_precedes_lease_expiry() {
+    const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}";
+
+    async fn start_server() -> (TcpListener, Api<Lease>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
-        let config = with_lease_timeouts(Config::new(address.parse().unwrap()));
-        let leases = Api::<Lease>::namespaced(Client::try_from(config).unwrap(), "ns");
-        let result = tokio::time::timeout(Duration::from_secs(RENEW_MARGIN_SECS), leases.get("lease")).await;
-        assert!(result.expect("the request must time out within the renew margin").is_err());
-        drop(listener);
+        let clients = ApiClients::new(kube::Config::new(address.parse().unwrap())).unwrap();
+        (listener, Api::namespaced(with_request_timeout(clients.lease), "ns"))
+    }
+
+    async fn respond(mut stream: TcpStream, response: &[u8]) -> TcpStream {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.expect("the connection was closed"));
+        }
+        stream.write_all(response).await.unwrap();
+        stream
+    }
+
+    #[tokio::test]
+    async fn renewal_timeout_precedes_lease_expiry() {
+        let stall_after = async |length: usize| {
+            let (listener, leases) = start_server().await;
+            let request = timeout(Duration::from_secs(RENEW_MARGIN_SECS), leases.get("lease"));
+            let server = async { respond(listener.accept().await.unwrap().0, &RESPONSE[..length]).await };
+            let (result, _stream) = tokio::join!(request, server);
+            assert!(result.expect("the request must time out within the renew margin").is_err());
+        };
+        tokio::join!(stall_after(0), stall_after(RESPONSE.len() - 1));
+    }
+
+    #[tokio::test]
+    async fn renewals_share_a_connection() {
+        let (listener, leases) = start_server().await;
+        let server = async { respond(listener.accept().await.unwrap().0, RESPONSE).await };
+        let (first, stream) = tokio::join!(leases.get("lease"), server);
+        pause();
+        for _ in 0..LEASE_DURATION_SECS {
+            advance(Duration::from_secs(1)).await;
+        }
+        resume();
+        let (second, _stream) = tokio::join!(leases.get("lease"), respond(stream, RESPONSE));
+        assert!(first.is_ok() && second.is_ok());
     }
 }

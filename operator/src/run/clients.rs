@@ -18,7 +18,6 @@ use tokio::time::timeout;
 use tower::{BoxError, ServiceBuilder, retry::RetryLayer};
 
 use super::RunError;
-use crate::controller;
 
 /// Timeout for each API request at startup.
 pub(super) const STARTUP_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,20 +37,19 @@ pub struct ApiClients {
     /// A client that retries if the API server is overloaded. Used for admission and startup, where the
     /// caller does not retry.
     pub retrying: Client,
-    /// Used only for the Lease, whose renewal is time-critical.
+    /// Like `non_retrying`, with connections of its own for the Lease, whose renewal is time-critical.
     pub lease: Client,
 }
 
 impl ApiClients {
     pub fn new(mut config: kube::Config) -> kube::Result<Self> {
-        let lease = Client::try_from(controller::lease::with_lease_timeouts(config.clone()))?;
         config.read_timeout = Some(READ_TIMEOUT);
         // Restart the read timeout on each write. Otherwise a connection's idle time would count toward it.
         config.reset_reader_on_write = true;
         let retrying = build_client(config.clone())?;
         // By default, kube retries 429, 503 and 504 up to 15 times, which takes minutes.
         config.default_retry = false;
-        Ok(Self { non_retrying: build_client(config)?, retrying, lease })
+        Ok(Self { non_retrying: build_client(config.clone())?, retrying, lease: build_client(config)? })
     }
 }
 
