@@ -215,6 +215,10 @@ pub struct ExplainArgs {
     #[arg(long = "policy", value_name = "FILE", num_args = 1..)]
     pub policies: Vec<PathBuf>,
 
+    /// Assume that the node agent is installed
+    #[arg(long, conflicts_with = "reference")]
+    pub node_agent: bool,
+
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -228,7 +232,7 @@ impl ExplainArgs {
             namespace: connection.namespace().unwrap_or("default").to_owned(),
             sidecar_image: OFFLINE_SIDECAR_IMAGE.to_owned(),
             mode: AutoMode::default(),
-            node_agent: false,
+            node_agent: self.node_agent,
         }
     }
 }

@@ -8,11 +8,12 @@ mod policies;
 
 use std::{fs, path::PathBuf};
 
+use clap::Parser;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    AutoMode, ManifestArgs, OfflineArgs, OfflineError, OutputArgs, explain, inject,
+    AutoMode, ManifestArgs, OfflineArgs, OfflineError, OutputArgs, PluginCli, PluginCommand, explain, inject,
     manifests::{documents, yaml},
     uninject,
 };
@@ -381,6 +382,31 @@ fn explain_prints_json() {
         "reason": "injected by policy data at generation 3", "warnings": [],
     });
     assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), json!({"items": [expected], "notes": []}));
+}
+
+#[test]
+fn pod_security_level_and_node_agent_decide_about_redirection() {
+    let namespace = "apiVersion: v1\nkind: Namespace\n\
+                     metadata: {name: analytics, labels: {pod-security.kubernetes.io/enforce: restricted}}\n---\n";
+    let job = workload_manifest("Job", &format!("{{template: {POD}}}"));
+    let policy =
+        "apiVersion: sidecar.io/v1alpha1\nkind: SidecarPolicy\nmetadata: {name: data}\nspec: {mesh: {}}\n";
+    for (namespace, flag, is_rejected) in
+        [(namespace, "", true), (namespace, "--node-agent", false), ("", "", false)]
+    {
+        let mut files = Fixture::new(format!("{namespace}{job}")).with_policy(policy);
+        let [manifest, policy] =
+            [&files.args.manifests.files, &files.args.policies].map(|paths| paths[0].display());
+        let line = format!("kubectl-sidecar explain -n analytics -f {manifest} --policy {policy} {flag}");
+        let cli = PluginCli::parse_from(line.split_whitespace());
+        let PluginCommand::Explain(args) = cli.command else { panic!("{line}") };
+        files.args = args.to_offline(&cli.connection);
+        let mut out = Vec::new();
+        explain(&files.args, OutputArgs::default(), &mut out).unwrap();
+        let out = String::from_utf8(out).unwrap();
+        assert_eq!(out.contains("forbids NET_ADMIN"), is_rejected, "{line}: {out}");
+        assert_eq!(files.inject().is_err(), is_rejected, "{line}");
+    }
 }
 
 #[test]
