@@ -51,11 +51,13 @@ fn run_with_faults(seed: u64) {
     for host in &mut world.hosts {
         host.clock_skew_ms = world.rng.i64(-60_000..60_000);
     }
+    let mut disturbed = Vec::new();
     for _ in 0..3 {
         clients.run(300 * MILLISECOND);
         let random = clients.world.rng.usize(..size);
         let host = clients.primary().filter(|_| clients.world.rng.u8(..3) > 0).unwrap_or(random);
         clients.inject(fault, host);
+        disturbed.push(host);
         clients.run(SECOND);
         clients.finish();
         let pause = clients.world.rng.u32(2..12) * SECOND;
@@ -65,6 +67,7 @@ fn run_with_faults(seed: u64) {
     clients.check();
     if matches!(fault, Fault::None | Fault::GracefulRestart) {
         assert_eq!(clients.errors, 0);
+        assert!(clients.messages.iter().all(|(host, (_, has_gap))| !has_gap || disturbed.contains(host)));
         let latency = Duration::from_micros(clients.world.network.latency_range_micros.1);
         assert!(clients.longest_wait < 30 * (latency + STEP), "{:?}", clients.longest_wait);
     }
