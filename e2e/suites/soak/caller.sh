@@ -1,5 +1,5 @@
 # shellcheck shell=busybox
-# Calls every part from the time that /tmp/start exists until /tmp/stop does, without retrying any request.
+# Calls every part from the time that /tmp/start exists until /tmp/stop does. No retry hides a failure.
 #
 # Prints lines of `UNIX-TIME PART OUTCOME DETAIL`. The outcome is `ok`, `failed` for an error, `throttled` for MinIO's
 # own rejection, `stale` for a missed write of another pod, or `wrong` for a response that no fault excuses.
@@ -142,10 +142,13 @@ client_kv() {
   if wrong=$(grep -v '^\(.*\)=value-of-\1$' kv.out); then record wrong "values: $wrong"; else record ok; fi
 }
 
+# write COMMAND...: repeats a write that has failed, so that the number of keys stays known.
+write() { call store "$@" || call store "$@"; }
+
 # Logs in, logs out of an older session, and leaves a third to expire. Valkey tells the other clients how far this got.
 client_sessions() {
-  call store set "session.$POD.$round" "$round" ex 600 && call store set "expiring.$POD.$round" 1 ex 5 &&
-    call store del "session.$POD.$((round - LIVE_KEYS))" || return
+  write set "session.$POD.$round" "$round" ex 600 && write set "expiring.$POD.$round" 1 ex 5 &&
+    write del "session.$POD.$((round - LIVE_KEYS))" || return
   check_sessions "$POD" "$round"
   db set "$POD" "$round" >/dev/null 2>&1 || return
   for peer in $CLIENTS; do

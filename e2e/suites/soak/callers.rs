@@ -86,6 +86,9 @@ fn check_part(timeline: &mut Timeline, pod: &str, part: &str, records: &[Record<
         match *outcome {
             "ok" => passed += 1,
             "failed" if is_cut_off || part == "db" && timeline.was_database_down(*time) => excused += 1,
+            "failed" if detail.starts_with("UNKNOWN ") && timeline.was_store_failing_over(*time) => {
+                excused += 1
+            }
             "throttled" if timeline.overlaps(FaultKind::ThrottleOrigin, &(*time..=*time)) => excused += 1,
             "stale" if NODES.iter().any(|node| timeline.was_disconnected(node, *time)) => excused += 1,
             _ => timeline.add_violation(*time, format!("{subject} {outcome}: {detail}")),

@@ -9,6 +9,9 @@ use crate::faults::{Fault, FaultKind};
 /// The callers' timeout. A call that started on a disconnected node can fail this much later.
 const CALL_TIMEOUT_SECONDS: u64 = 30;
 
+/// The time for disconnecting a node, and for the store to notice its silence.
+const FAILOVER_SECONDS: u64 = 5;
+
 pub(crate) fn now() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
@@ -46,6 +49,14 @@ impl Timeline {
             fault.kind == FaultKind::DisconnectNode
                 && fault.node == Some(node)
                 && (*period.start()..=period.end() + CALL_TIMEOUT_SECONDS).contains(&time)
+        })
+    }
+
+    /// Returns `true` if a write that ended at `time` may have been under way to a primary when a node was disconnected.
+    pub(crate) fn was_store_failing_over(&self, time: u64) -> bool {
+        self.faults.iter().any(|(fault, period)| {
+            fault.kind == FaultKind::DisconnectNode
+                && (*period.start()..=period.start() + FAILOVER_SECONDS).contains(&time)
         })
     }
 
